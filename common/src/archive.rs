@@ -109,9 +109,9 @@ pub struct Read {
     pub bytes_max: u64,
     /// Blocks without a record in this range may be left out.
     pub time_range: Option<TimeRange>,
-    /// The evicted streams, each with its last evicted version. If it names any, damage to other blocks is
-    /// no final error: the archive is repaired from the disks.
-    pub evicted: Vec<(StreamId, Version)>,
+    /// Streams that are read only through an earlier version, ascending.
+    #[doc(hidden)]
+    pub ends: Vec<(StreamId, Version)>,
 }
 
 /// The response to a [`Request`].
@@ -185,6 +185,6 @@ impl Read {
     /// A read from any archive, without a time range.
     #[must_use]
     pub const fn new(starts: Vec<(StreamId, Version)>, through: Version, bytes_max: u64) -> Self {
-        Self { needs: None, starts, through, bytes_max, time_range: None, evicted: Vec::new() }
+        Self { needs: None, starts, through, bytes_max, time_range: None, ends: Vec::new() }
     }
 }

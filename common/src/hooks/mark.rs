@@ -319,4 +319,6 @@ marks! {
     TrimmedInArchive "logserver.trimmed_in_archive" Rare,
     /// A corrupt block was fetched from the archive.
     RepairedFromArchive "logserver.repaired_from_archive" Rare,
+    /// A response had blocks from both the archive and the disk.
+    ArchiveReadMerged "logserver.archive_read_merged" Rare,
 }

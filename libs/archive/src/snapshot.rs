@@ -66,10 +66,13 @@ impl Snapshot {
         (row.removed.through, row.end.version)
     }
 
-    /// For each stream, the trim from which the archive has all blocks through `version`.
-    pub(crate) fn unbroken_starts(&self, version: Version) -> impl Fn(&StreamRow) -> Trim + use<> {
+    /// For each stream, the trim from which the archive has all blocks through its `end`.
+    pub(crate) fn unbroken_starts(
+        &self,
+        end: impl Fn(StreamId) -> Version,
+    ) -> impl Fn(&StreamRow) -> Trim {
         let mut starts = BTreeMap::<StreamId, Trim>::new();
-        for gap in self.gaps.iter().filter(|gap| gap.after < version) {
+        for gap in self.gaps.iter().filter(|gap| gap.after < end(gap.stream)) {
             let start = starts.entry(gap.stream).or_default();
             *start = start.furthest(gap.trim);
         }

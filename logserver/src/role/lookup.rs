@@ -17,7 +17,8 @@ use common::message::{Message, Pull, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Note, Peer, Refusal, SegmentId, StreamId, Version};
 
 use super::ids::Asked;
-use super::pull::READING_MAX;
+use super::pull::READING_WITH_ARCHIVE_MAX;
+use super::pull::evicted::ArchivedPart;
 use super::repair::follower::Selection;
 use super::{LogServer, request_of};
 use crate::log::LookupId;
@@ -35,6 +36,8 @@ pub(super) enum Then {
     Hear { from: Endpoint, epoch: Epoch, message: Box<Message> },
     /// Serve a pull.
     Pull { from: Endpoint, pull: Pull },
+    /// Complete a response whose evicted blocks were read.
+    Complete { from: Endpoint, pull: Pull, part: ArchivedPart },
     /// Read ahead the versions after `after` for a consumer.
     Ahead { from: Endpoint, pull: Pull, after: Version },
     /// Continue a trim that the server started itself.
@@ -60,7 +63,11 @@ impl IndexLookups {
 
     pub(super) fn pull_count(&self) -> usize {
         let pulls = self.waiting.values().flatten();
-        pulls.filter(|then| matches!(then, Then::Pull { .. } | Then::Ahead { .. })).count()
+        pulls
+            .filter(|then| {
+                matches!(then, Then::Pull { .. } | Then::Complete { .. } | Then::Ahead { .. })
+            })
+            .count()
     }
 
     /// Whether a lookup for a read-ahead of `consumer` is pending.
@@ -90,9 +97,10 @@ impl IndexLookups {
     pub(super) fn forget(&mut self, peer: Peer) {
         for then in self.waiting.values_mut() {
             then.take_if(|then| match then {
-                Then::Hear { from, .. } | Then::Pull { from, .. } | Then::Ahead { from, .. } => {
-                    from.peer() == peer
-                }
+                Then::Hear { from, .. }
+                | Then::Pull { from, .. }
+                | Then::Complete { from, .. }
+                | Then::Ahead { from, .. } => from.peer() == peer,
                 Then::Tell { asked, .. } => asked.from.peer() == peer,
                 Then::Trim { .. } | Then::IdReload | Then::Scrub => false,
             });
@@ -100,7 +108,7 @@ impl IndexLookups {
     }
 
     pub(super) fn check(&self) {
-        let count_max = WAITING_MAX + READING_MAX + OTHERS_MAX;
+        let count_max = WAITING_MAX + READING_WITH_ARCHIVE_MAX + OTHERS_MAX;
         assert!(self.waiting.len() <= count_max, "{} seek", self.waiting.len());
     }
 }
@@ -156,6 +164,7 @@ impl LogServer {
         match then {
             Then::Hear { from, epoch, message } => self.handle_message(cx, from, epoch, *message),
             Then::Pull { from, pull } => self.serve_again(cx, from, pull),
+            Then::Complete { from, pull, part } => self.complete_from_disk(cx, from, pull, part),
             Then::Ahead { from, pull, after } => self.read_ahead(cx, from, pull, after),
             Then::Trim { stream, through } => self.trim_if_served(cx, stream, through),
             Then::Tell { asked, body } => self.tell_asked(cx, asked, body),
@@ -182,7 +191,9 @@ impl LogServer {
                 Message::FetchBlock(fetch) => return Self::fetch_damaged(cx, from, epoch, fetch),
                 message => (from, request_of(&message)),
             },
-            Then::Pull { from, pull } => (from, Some(pull.request)),
+            Then::Pull { from, pull } | Then::Complete { from, pull, .. } => {
+                (from, Some(pull.request))
+            }
             Then::Tell { asked, .. } => (asked.from, Some(asked.find.request)),
             // No request is waiting. A later request for these versions will get the error.
             Then::Ahead { .. } | Then::Trim { .. } => return,

@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use common::Version;
+use common::{StreamId, Version};
 
 use super::Codec;
 use super::codec::stored;
@@ -137,6 +137,11 @@ impl Scope {
     /// Whether it shares a version with `(after, through]`.
     pub(crate) fn overlaps(&self, after: Version, through: Version) -> bool {
         self.after.max(after) < self.through.min(through)
+    }
+
+    /// Whether it may have a block of `stream` in `(after, through]`.
+    pub(crate) fn may_have(&self, stream: StreamId, after: Version, through: Version) -> bool {
+        self.overlaps(after, through) && self.streams.may_have(stream)
     }
 }
 

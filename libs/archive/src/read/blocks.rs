@@ -35,7 +35,9 @@ struct Wanted<'a> {
 impl Reader {
     /// Downloads what the consumer of `request` will want after `response`. Errors are left for that request.
     pub async fn read_ahead(&self, request: &Request, through: Version) {
-        let Request::Read(read @ Read { needs: Some(_), .. }) = request else { return };
+        let Request::Read(read @ Read { needs: Some((_, last)), .. }) = request else { return };
+        let read = &mut read.clone();
+        read.through = *last;
         let snapshot = self.snapshot();
         let wanted = Wanted::new(self, &snapshot, read, through);
         let mut room_bytes = read.bytes_max * RESPONSES_AHEAD;
@@ -93,12 +95,18 @@ impl Reader {
 
 /// The response to a read of blocks that were purged, or are in a gap.
 fn lacking_blocks(snapshot: &Snapshot, read: &Read) -> Option<Response> {
-    let starts = snapshot.unbroken_starts(read.through);
+    let starts = snapshot.unbroken_starts(|stream| end_of(read, stream));
     read.starts.iter().find_map(|&(stream, after)| {
         let row = snapshot.stream(stream);
         let start = starts(&row);
         (after < start.through.min(row.end.version)).then(|| trimmed(stream, start))
     })
+}
+
+/// The version through which a stream is read.
+fn end_of(read: &Read, stream: StreamId) -> Version {
+    let found = read.ends.binary_search_by_key(&stream, |(stream, _)| *stream);
+    found.map_or(read.through, |index| read.ends[index].1.min(read.through))
 }
 
 impl<'a> Wanted<'a> {
@@ -115,7 +123,7 @@ impl<'a> Wanted<'a> {
             let mut streams = self.streams.iter().zip(&self.starts);
             self.read.time_range.is_none_or(|range| scope.times.overlaps(range))
                 && streams.any(|(stream, start)| {
-                    *start < scope.through && scope.streams.may_have(*stream)
+                    scope.may_have(*stream, *start, end_of(self.read, *stream))
                 })
         };
         let after = self.starts.iter().copied().min().unwrap_or(Version::MAX);
@@ -132,15 +140,14 @@ impl<'a> Wanted<'a> {
         let has_blocks = |stream: &StreamId| {
             let mut scopes = span.objects.iter().map(|row| &row.scope);
             scopes.any(|scope| {
-                scope.streams.may_have(*stream)
-                    && scope.overlaps(self.start_of(*stream), self.read.through)
+                scope.may_have(*stream, self.start_of(*stream), end_of(self.read, *stream))
             })
         };
         let streams = Vec::from_iter(self.streams.iter().copied().filter(has_blocks));
         let mut chunks = self.reader.chunks_in(self.snapshot, span, &streams).await?;
         chunks.retain(|chunk| {
             chunk.end.version > self.start_of(chunk.stream)
-                && chunk.start.version <= self.read.through
+                && chunk.start.version <= end_of(self.read, chunk.stream)
                 && self.read.time_range.is_none_or(|range| chunk.times.overlaps(range))
         });
         Ok(chunks)
@@ -175,12 +182,15 @@ impl<'a> Wanted<'a> {
         blocks: &mut Vec<ArchivedBlock>,
     ) -> Result<Option<Version>> {
         let (chunks, mut through) = self.select(chunks, *room_bytes);
-        let limit = through.unwrap_or(Version::MAX).min(self.read.through);
+        let limit = through.unwrap_or(Version::MAX);
         let objects = self.reader.objects_with(self.snapshot, span, &chunks);
         let parts = objects.map(|(object, chunks)| async move {
             let mut found = Vec::new();
             let keep = |_, block: ArchivedBlock| {
-                if block.version > self.start_of(block.entry.stream) && block.version <= limit {
+                let stream = block.entry.stream;
+                if block.version > self.start_of(stream)
+                    && block.version <= limit.min(end_of(self.read, stream))
+                {
                     found.push((object, block));
                 }
             };

@@ -115,7 +115,7 @@ impl Reader {
     pub(super) fn has_damage(&self, stream: StreamId, after: Version, through: Version) -> bool {
         let findings = self.0.findings.borrow();
         let mut scopes = findings.0.iter().flat_map(|error| &error.scope);
-        scopes.any(|scope| scope.overlaps(after, through) && scope.streams.may_have(stream))
+        scopes.any(|scope| scope.may_have(stream, after, through))
     }
 
     async fn check_span(&self, snapshot: &Snapshot, span: &Span, depth: Depth) -> Result<Checked> {

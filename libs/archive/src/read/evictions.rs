@@ -18,7 +18,7 @@ impl Reader {
         planned: &[(Version, Eviction)],
     ) -> Result<Response> {
         let limit = self.evictable_version(snapshot);
-        let starts = snapshot.unbroken_starts(Version::MAX);
+        let starts = snapshot.unbroken_starts(|_| Version::MAX);
         let mut allowed = BTreeMap::new();
         for &(after, eviction) in planned {
             let row = snapshot.stream(eviction.stream);

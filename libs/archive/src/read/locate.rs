@@ -201,9 +201,7 @@ impl Search<'_> {
 
     async fn chunks_in(self, span: &Span) -> Result<Vec<Chunk>> {
         let mut scopes = span.objects.iter().map(|row| &row.scope);
-        if !scopes.any(|scope| {
-            scope.streams.may_have(self.stream) && scope.overlaps(self.start.version, self.through)
-        }) {
+        if !scopes.any(|scope| scope.may_have(self.stream, self.start.version, self.through)) {
             return Ok(Vec::new());
         }
         let mut chunks = self.reader.chunks_in(self.snapshot, span, &[self.stream]).await?;

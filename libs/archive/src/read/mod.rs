@@ -104,7 +104,7 @@ impl Reader {
                 }
                 Err(error) => {
                     reader.note_damage(&error);
-                    return Err(unless_on_disk(request, error));
+                    return Err(error);
                 }
                 response => return response,
             }
@@ -202,7 +202,7 @@ impl Reader {
     async fn respond_from(&self, snapshot: &Snapshot, request: &Request) -> Result<Response> {
         let located = |position: Position| Response::Located(position.version, position.offset);
         let kept = |eviction: &Eviction| {
-            snapshot.unbroken_starts(eviction.last)(&snapshot.stream(eviction.stream))
+            snapshot.unbroken_starts(|_| eviction.last)(&snapshot.stream(eviction.stream))
         };
         match *request {
             Request::Read(ref read) => self.read(snapshot, read).await,
@@ -317,18 +317,6 @@ impl Shared {
             page_entries_max: PAGE_ENTRIES_MAX.into(),
         }
     }
-}
-
-/// A read that lacks only blocks which are not evicted waits for their repair.
-fn unless_on_disk(request: &Request, error: Error) -> Error {
-    let (Request::Read(read), Some(scope)) = (request, &error.scope) else { return error };
-    let is_lost = |&(stream, last): &(StreamId, Version)| {
-        scope.after < last && scope.streams.may_have(stream)
-    };
-    if read.evicted.is_empty() || read.evicted.iter().any(is_lost) {
-        return error;
-    }
-    ErrorKind::Unavailable.with(format!("{}, and waits for its repair", error.detail))
 }
 
 const fn trimmed(stream: StreamId, Trim { through, first_offset, .. }: Trim) -> Response {

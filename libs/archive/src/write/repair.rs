@@ -82,8 +82,10 @@ async fn rebuild(
     // The blocks before a stream's first damage may be evicted, so they come from the object.
     let mut lost = BTreeMap::<StreamId, Version>::new();
     for scope in scanned.damage.iter().flat_map(|error| &error.scope) {
-        let rows = next.streams.iter().filter(|row| scope.streams.may_have(row.stream));
-        for row in rows.filter(|row| scope.overlaps(row.removed.through, row.end.version)) {
+        let rows = next.streams.iter();
+        for row in
+            rows.filter(|row| scope.may_have(row.stream, row.removed.through, row.end.version))
+        {
             lost.entry(row.stream).or_insert(scope.after);
         }
     }

@@ -19,6 +19,7 @@ use common::message::{Locate, Pull};
 use common::{Code, Cx, Endpoint, Epoch, Peer, RequestId, StreamId, Version};
 
 use super::LogServer;
+use super::pull::evicted::{ArchivedPart, EvictedEnds};
 use crate::log::RepairId;
 
 /// Further requests of clients are refused while this many wait for the archive.
@@ -60,7 +61,7 @@ pub(super) struct Archive {
 /// The work to resume with a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Then {
-    Pull(Endpoint, Pull),
+    Pull(Endpoint, Pull, EvictedEnds),
     Locate(Endpoint, Locate),
     Trim { asker: Option<(Endpoint, RequestId)>, epoch: Epoch, stream: StreamId, through: Version },
     Repair(RepairId),
@@ -70,9 +71,8 @@ pub(super) enum Then {
 impl Then {
     const fn asker(&self) -> Option<(Endpoint, RequestId)> {
         match self {
-            Self::Pull(from, Pull { request, .. }) | Self::Locate(from, Locate { request, .. }) => {
-                Some((*from, *request))
-            }
+            Self::Pull(from, Pull { request, .. }, _)
+            | Self::Locate(from, Locate { request, .. }) => Some((*from, *request)),
             Self::Trim { asker, .. } => *asker,
             Self::Repair(_) | Self::Evict => None,
         }
@@ -142,8 +142,8 @@ impl LogServer {
             (Then::Evict, Response::Checked(archived, evictions)) => {
                 server.begin_evictions(archived, evictions);
             }
-            (Then::Pull(from, pull), Response::Blocks(through, blocks)) => {
-                server.answer_from_archive(cx, from, pull, through, blocks);
+            (Then::Pull(from, pull, ends), Response::Blocks(through, blocks)) => {
+                server.complete_from_disk(cx, from, pull, ArchivedPart { ends, through, blocks });
             }
             (then, Response::Trimmed(trim)) => server.refuse_removed(cx, &then, trim),
             // A recovery may have lowered the served limit meanwhile.

@@ -1,80 +1,13 @@
-//! Serves the pulls and seeks that reach evicted blocks.
+//! Serves the seeks that reach evicted blocks, and refuses requests for blocks that the archive has purged.
 
-use common::archive::{ArchivedBlock, Read, Request};
-use common::message::{CopiedTrim, Locate, Place, Pull, PulledVersion};
-use common::{Code, Cx, Endpoint, Mark, SegmentId, Version};
+use common::archive::Request;
+use common::message::{CopiedTrim, Locate, Place};
+use common::{Code, Cx, Endpoint};
 
 use super::Then;
-use crate::log::Edition;
-use crate::log::index::BlockRef;
 use crate::role::LogServer;
-use crate::role::pull::gather::Gathered;
-use crate::role::pull::{ahead, bytes_max_of};
 
 impl LogServer {
-    /// Whether the next blocks of a pull are not all on the disk.
-    pub(in crate::role) fn needs_archive(&self, pull: &Pull) -> bool {
-        pull.after < self.served_limit()
-            && self.log.evicted_after(&pull.streams, pull.after).next().is_some()
-    }
-
-    /// Reads all streams of the pull from the archive, through the last evicted block of any of them.
-    pub(in crate::role) fn pull_from_archive(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        pull: Pull,
-    ) {
-        let evictions = self.log.evicted_after(&pull.streams, pull.after);
-        let last = *evictions.max_by_key(|of| of.last).expect("the pull needs the archive");
-        // The pull has missed nothing through a stream's trim, but the archive cannot tell.
-        let starts =
-            pull.streams.iter().map(|id| (*id, pull.after.max(self.log.trimmed_through(*id))));
-        let through = last.last.min(self.served_limit());
-        let mut read = Read::new(starts.collect(), through, bytes_max_of(cx, &pull));
-        (read.needs, read.time_range) = (Some((last.archive, last.last)), pull.filter.time_range());
-        let evictions = self.log.evicted_after(&pull.streams, pull.after);
-        read.evicted = evictions.map(|eviction| (eviction.stream, eviction.last)).collect();
-        self.ask_archive(cx, Request::Read(read), Then::Pull(from, pull));
-    }
-
-    pub(super) fn answer_from_archive(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        pull: Pull,
-        through: Version,
-        blocks: Vec<ArchivedBlock>,
-    ) {
-        cx.mark(Mark::ArchiveRead);
-        let (mut answer, mut bodies) = (Gathered { through, ..Gathered::default() }, Vec::new());
-        // The throttle and the read-ahead count the blocks as one read of a file.
-        let mut at = 0;
-        for ArchivedBlock { version, commit_time, entry, body, .. } in blocks {
-            match answer.versions.last_mut().filter(|last| last.version == version) {
-                Some(last) => last.block_count += 1,
-                None => {
-                    answer.versions.push(PulledVersion { version, commit_time, block_count: 1 })
-                }
-            }
-            let block = BlockRef {
-                version,
-                commit_time,
-                base_offset: entry.base_offset,
-                record_count: entry.record_count,
-                bytes: entry.bytes,
-                checksum: entry.checksum,
-                segment: SegmentId::ZERO,
-                at,
-                edition: Edition::FIRST,
-            };
-            at += u64::from(entry.bytes);
-            answer.blocks.push((entry.stream, block));
-            bodies.push(body);
-        }
-        self.answer_read(cx, from, pull, ahead::Read::new(answer, bodies));
-    }
-
     /// Refuses a request whose blocks the archive lacks. Only this server's own trims count (I25): the
     /// archive's may be those of a copy of the cluster.
     pub(super) fn refuse_removed(&self, cx: &mut Cx<'_>, then: &Then, trim: CopiedTrim) {

@@ -53,6 +53,12 @@ impl Read {
         Self { bytes: answer.read_bytes(), answer, bodies }
     }
 
+    /// Counts further memory that its bodies keep allocated.
+    pub(super) const fn with_buffers(mut self, bytes: u64) -> Self {
+        self.bytes += bytes;
+        self
+    }
+
     /// Keeps the versions that fit `room`. Returns the rest, if any.
     fn split_off(&mut self, room: Room) -> Option<Self> {
         let answer =
@@ -263,9 +269,10 @@ impl LogServer {
         if !is_on_disk || !self.has_room_ahead(cx, answer.read_bytes()) {
             return;
         }
-        let id = self.log.read(cx, answer.blocks.clone());
-        let reading = Reading { from, pull: next, answer, wanted: Wanted::Ahead };
-        self.pulls.reading.insert(id, reading);
+        self.begin_read(
+            cx,
+            Reading { from, pull: next, answer, archived: Vec::new(), wanted: Wanted::Ahead },
+        );
         // The limits may allow one more response.
         self.plan_ahead(cx, from, pull, after);
     }

@@ -6,7 +6,7 @@
 //! ```text
 //! Pull --> trimmed --> refuse
 //!      --> needs the disk while commits are running --> wait in the queue (see `throttle`)
-//!      --> evicted blocks --> read them from the archive (see `archive`)
+//!      --> evicted blocks --> read them from the archive (see `evicted`)
 //!      --> block locations not in memory --> look them up (see `lookup`)
 //!      --> new records --> all in the tail: respond
 //!      |               |-> already read ahead: respond (see `ahead`)
@@ -20,6 +20,7 @@
 //! streams thus costs no more than a consumer of one.
 
 pub(super) mod ahead;
+pub(super) mod evicted;
 mod filtering;
 pub(super) mod gather;
 mod throttle;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::archive::{self, ArchivedBlock};
 use common::message::{Pull, Pulled, PulledBlock, Pulling};
 use common::packed::unpacked_bytes;
 use common::{
@@ -54,6 +56,8 @@ const ANNOUNCED_BYTES_MIN: u64 = 64 << 10;
 
 /// The maximum number of pulls that read from disk at once. Further pulls are queued.
 pub(super) const READING_MAX: usize = 32;
+/// Pulls with a response from the archive have further slots, because they would lose it in the queue.
+pub(super) const READING_WITH_ARCHIVE_MAX: usize = READING_MAX + archive::REQUESTS_MAX;
 
 /// A pull that waits for new records.
 #[derive(Clone, Debug)]
@@ -69,6 +73,8 @@ pub(super) struct Reading {
     pub(super) from: Endpoint,
     pub(super) pull: Pull,
     pub(super) answer: Gathered,
+    /// The evicted blocks of the same versions.
+    pub(super) archived: Vec<ArchivedBlock>,
     pub(super) wanted: Wanted,
 }
 
@@ -302,7 +308,11 @@ impl Pulls {
         let ascends = |(a, b): (&(Version, _), &(Version, _))| a.0 < b.0;
         let pairs = self.expected.iter().zip(self.expected.iter().skip(1));
         assert!(pairs.into_iter().all(ascends), "I1: what is expected ascends");
-        assert!(self.reading.len() <= READING_MAX, "{} pulls read", self.reading.len());
+        assert!(
+            self.reading.len() <= READING_WITH_ARCHIVE_MAX,
+            "{} pulls read",
+            self.reading.len()
+        );
         self.entered.check();
         self.ahead.check();
     }
@@ -422,10 +432,22 @@ impl LogServer {
         bytes_max: u64,
     ) -> Found<Gathered> {
         assert!(!self.needs_archive(pull), "I23: blocks after {} are evicted", pull.after);
-        let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
         let limit = self.served_limit();
         let limit =
             if cx.has_bug(InjectedBug::ServeUncommitted) { self.log.durable() } else { limit };
+        self.gather_for(cx, pull, streams, limit, bytes_max)
+    }
+
+    /// Selects the blocks on the disk through `limit`.
+    fn gather_for(
+        &self,
+        cx: &Cx<'_>,
+        pull: &Pull,
+        streams: &[StreamId],
+        limit: Version,
+        bytes_max: u64,
+    ) -> Found<Gathered> {
+        let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
         let mut answer = match pull.filter.time_range() {
             Some(range) => gather_within(&self.log, streams, pull.after, limit, bytes_max, range)?,
             None => gather(&self.log, streams, pull.after, limit, bytes_max)?,
@@ -475,9 +497,16 @@ impl LogServer {
         }
         // The versions that do not fit are gathered again for the next pull.
         answer.split_off(self.pulls.pace.answer_room(cx));
-        // Also read the blocks that are in the tail, which may evict them before the read completes.
-        let id = self.log.read(cx, answer.blocks.clone());
-        self.pulls.reading.insert(id, Reading { from, pull, answer, wanted: Wanted::Now });
+        self.begin_read(
+            cx,
+            Reading { from, pull, answer, archived: Vec::new(), wanted: Wanted::Now },
+        );
+    }
+
+    /// Also reads the blocks that are in the tail, which may drop them before the read completes.
+    fn begin_read(&mut self, cx: &mut Cx<'_>, reading: Reading) {
+        let id = self.log.read(cx, reading.answer.blocks.clone());
+        self.pulls.reading.insert(id, reading);
     }
 
     fn answer_from_tail(
@@ -582,7 +611,7 @@ impl LogServer {
         id: ReadId,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     ) {
-        let Reading { from, pull, answer, wanted } =
+        let Reading { from, pull, answer, archived, wanted } =
             self.pulls.reading.remove(&id).expect("only pulls read an open log");
         match (result, wanted) {
             (Ok(bodies), Wanted::Ahead) => {
@@ -591,20 +620,31 @@ impl LogServer {
             // No request is waiting. A later pull repeats the read and gets any error.
             (_, Wanted::Never) | (Err(_), Wanted::Ahead) => {}
             (Ok(bodies), Wanted::Now) => {
-                self.answer_read(cx, from, pull, Read::new(answer, bodies));
+                self.answer_read(cx, from, pull, evicted::merge(answer, bodies, archived));
             }
             (Err(failures), Wanted::Now) => {
                 self.find_damage(cx, &failures, Finder::Pull);
                 let failure = &failures[0];
                 // Serve the versions before the corrupt block. The next pull then starts at it.
-                match answer.before(failure.block.version) {
+                let corrupt = failure.block.version;
+                match answer.before(corrupt) {
                     Some(answer) if self.log.has_segments_of(&answer.blocks) => {
-                        let id = self.log.read(cx, answer.blocks.clone());
-                        let wanted = Wanted::Now;
-                        self.pulls.reading.insert(id, Reading { from, pull, answer, wanted });
+                        self.begin_read(cx, Reading { from, pull, answer, archived, wanted });
                     }
                     // The earlier blocks were trimmed meanwhile.
                     Some(_) => self.serve_again(cx, from, pull),
+                    None if archived.first().is_some_and(|first| first.version < corrupt) => {
+                        let empty = Gathered {
+                            through: corrupt.minus_saturating(1),
+                            ..Gathered::default()
+                        };
+                        self.answer_read(
+                            cx,
+                            from,
+                            pull,
+                            evicted::merge(empty, Vec::new(), archived),
+                        );
+                    }
                     None => self.hold_pull(cx, from, pull, failure),
                 }
             }

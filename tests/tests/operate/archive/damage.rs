@@ -107,6 +107,27 @@ fn a_copy_whose_objects_lag_its_manifests_restores_an_older_version_and_says_so(
     history.check_on(&scratch.start("new", &[]));
 }
 
+#[test]
+fn a_pull_takes_only_its_evicted_blocks_from_the_archive() {
+    let scratch = Scratch::new();
+    let (node, mut history) = scratch.start_filled(&[]);
+    let row = "a row of a table, which stays on the disk";
+    node.cli(&["table", "create", "t"]);
+    node.cli(&["table", "put", "t", "key", row]);
+    run(async { history.write(&node.client().await, 3 * BUDGET_COMMITS).await });
+    wait_until_evicted(&node, &history);
+    node.stop();
+    scratch.flip(row);
+    // A copy does not own the archive, so nothing repairs that.
+    copy(&scratch.path("old"), &scratch.path("copy"));
+    let node = scratch.start_with_archive("copy", "archive", &[]);
+    let mut expected = Vec::from_iter(history.records.iter().map(|record| record.value.as_str()));
+    expected.insert(4 * BUDGET_COMMITS as usize * NAMES.len(), row);
+    let pulled = node.cli(&["pull", "a", "b", "c", "t"]).json();
+    assert!(pulled.iter().map(|record| record["value"].as_str().unwrap()).eq(expected));
+    assert_failed(&scratch.verify(), "archive_damaged");
+}
+
 impl Scratch {
     fn verify(&self) -> Ended {
         millrace(&["backup", "verify", &self.text("archive"), "-o=json"])
