@@ -80,6 +80,14 @@ pub async fn verify_archive(reader: &Reader, mut report: impl FnMut(Checked)) ->
     Ok(end)
 }
 
+/// The other locations that have blocks of the archive, according to the newest manifest that was read.
+#[must_use]
+pub fn needed_locations(reader: &Reader) -> Vec<String> {
+    let Snapshot { manifest, index, .. } = &*reader.snapshot();
+    let origins = manifest.origins.iter().filter(|_| index.summary().bytes_to_copy > 0);
+    origins.chain([&manifest.source]).filter(|location| !location.is_empty()).cloned().collect()
+}
+
 /// Commits `snapshot` as the first manifest of a new archive, which refers to the objects of `old`. Objects
 /// with blocks in `abandoned` or above its version are rewritten: other records will get those offsets.
 pub(crate) async fn create_successor(

@@ -40,8 +40,8 @@ pub trait Target {
     /// What is copied of a stream.
     fn copied(&self, stream: StreamId) -> Copied;
 
-    /// Streams of different groups get separate pulls.
-    fn group(&self, stream: StreamId) -> u8;
+    /// Whether a stream is pulled apart from the others.
+    fn is_pulled_apart(&self, stream: StreamId) -> bool;
 
     /// Notes a round that will pull through `version`.
     fn note_round(&mut self, listing: Self::Listing, version: Version, epoch: Epoch) -> Result<()>;
@@ -98,7 +98,8 @@ pub enum Step {
 }
 
 /// Whether a stream loses its records by age or size alone, so that nothing else depends on its trims.
-pub(crate) fn is_expiring(stream: StreamId) -> bool {
+#[must_use]
+pub fn is_expiring(stream: StreamId) -> bool {
     [StreamId::IDS, StreamId::AUDIT].contains(&stream)
 }
 
@@ -266,13 +267,13 @@ impl Capture {
 
     /// The streams with blocks to pull, by the version after which to pull them.
     fn groups(&self, round: &Round, target: &impl Target) -> Vec<(Version, Vec<StreamId>)> {
-        let mut groups = BTreeMap::<(Version, u8), Vec<StreamId>>::new();
+        let mut groups = BTreeMap::<(Version, bool), Vec<StreamId>>::new();
         for &StreamState { stream, next_offset, .. } in &round.ends {
             let copied = target.copied(stream);
             if copied.end_offset < next_offset {
                 let reported = self.trims.get(&stream).copied().unwrap_or_default();
                 let after = self.position.max(copied.trimmed_through).max(reported);
-                groups.entry((after, target.group(stream))).or_default().push(stream);
+                groups.entry((after, target.is_pulled_apart(stream))).or_default().push(stream);
             }
         }
         groups.into_iter().map(|((after, _), streams)| (after, streams)).collect()

@@ -95,6 +95,11 @@ impl Error {
         )
     }
 
+    /// Whether an object is missing or damaged.
+    pub(crate) const fn is_lost(&self) -> bool {
+        matches!(self.kind, ErrorKind::Missing | ErrorKind::Damaged)
+    }
+
     /// Whether known blocks are missing or damaged.
     pub(crate) const fn is_damage(&self) -> bool {
         self.scope.is_some()
@@ -107,8 +112,7 @@ impl Error {
 
     /// Names the blocks that are affected, if an object is missing or damaged.
     pub(crate) fn within(self, scope: &Scope) -> Self {
-        let is_damage = matches!(self.kind, ErrorKind::Missing | ErrorKind::Damaged);
-        Self { scope: is_damage.then(|| Box::new(scope.clone())), ..self }
+        Self { scope: self.is_lost().then(|| Box::new(scope.clone())), ..self }
     }
 
     pub(crate) fn outpaced() -> Self {

@@ -22,6 +22,7 @@ mod hold;
 mod index;
 mod location;
 mod members;
+mod plan;
 mod read;
 mod restore;
 mod snapshot;
@@ -40,13 +41,17 @@ pub use write::{Archiver, Settings};
 /// For Millrace's own crates. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::admin::{fork_archive, move_archive, transfer_archive, verify_archive};
-    pub use crate::capture::{Capture, CaptureError, Copied, Round, Step, Target};
+    pub use crate::admin::{
+        fork_archive, move_archive, needed_locations, transfer_archive, verify_archive,
+    };
+    pub use crate::capture::{Capture, CaptureError, Copied, Round, Step, Target, is_expiring};
+    pub use crate::format::manifest::{Position, Trim};
     pub use crate::hold::Lease;
     pub use crate::location::Location;
     pub use crate::members::{Home, Member};
+    pub use crate::plan::{EPOCH_MARGIN, ForkPoint, Plan, Selection, StreamHistory, Survey};
     pub use crate::read::Checked;
-    pub use crate::restore::{EPOCH_MARGIN, Shortfall, early_ends, list_names, restorable_version};
+    pub use crate::restore::{Shortfall, restorable_version};
     pub use crate::upkeep::Upkeep;
 }
 

@@ -6,34 +6,35 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use client::Client;
+use client::handle::SessionHandle;
 
 use crate::capture::capture;
-use crate::manifest::{BASE_DATA, DATA, FORMAT, random_attempt};
+use crate::manifest::{BASE_DATA, DATA, FORMAT};
+use crate::shell::Creation;
 use crate::source::Source;
-use crate::store::Creation;
 use crate::upload::{PROGRESS, Uploader};
-use crate::{Chain, Error, ErrorKind, Manifest, Result, Store, chain};
+use crate::{Chain, Error, ErrorKind, Manifest, Result, Target, chain};
 
 /// Of the data objects, by name.
 type Sizes = BTreeMap<String, u64>;
 
-/// Adds a backup to `store`. It includes every commit that was acknowledged before this call.
-///
-/// # Errors
-/// See [`ErrorKind`]. `timeout` limits each wait for the cluster. Earlier backups stay as they are.
-pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Result<Manifest> {
-    let mut chain = Chain::open_for_writing(store).await?;
-    store.protect(DATA)?;
-    let mut sizes = store.list(DATA).await?;
+/// Adds a backup to `target`. `timeout` limits each wait for the cluster.
+pub async fn back_up(
+    session: &SessionHandle,
+    target: &Target,
+    timeout: Duration,
+) -> Result<Manifest> {
+    let mut chain = Chain::open_for_writing(target).await?;
+    target.protect(DATA)?;
+    let mut sizes = target.list(DATA).await?;
     if *chain.numbers.start() > 1 {
-        sizes.append(&mut store.list(BASE_DATA).await?);
+        sizes.append(&mut target.list(BASE_DATA).await?);
     }
-    let (next, committed) = continue_chain(store, &mut chain, &sizes).await?;
+    let (next, committed) = continue_chain(target, &mut chain, &sizes).await?;
     match chain.incomplete().await? {
         // A backup starts only after the previous manifest exists. This fails if that manifest is lost.
         Some(number) if number > next.number => {
-            drop(Manifest::read(store, &next.own_name()).await?)
+            drop(Manifest::read(target, &next.own_name()).await?)
         }
         Some(number) => tracing::warn!(
             code = "backup_incomplete",
@@ -41,8 +42,8 @@ pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Resul
         ),
         None => {}
     }
-    let run = |start| attempt(Source::new(client, timeout), store, start, &committed);
-    if let Some(progress) = find_progress(store, &next, sizes).await? {
+    let run = |start| attempt(Source { session, target, timeout }, target, start, &committed);
+    if let Some(progress) = find_progress(target, &next, sizes).await? {
         match run(progress).await {
             Err(error) if error.kind() == Some(ErrorKind::Diverged) => tracing::warn!(
                 "starting over, because the interrupted backup is of another history"
@@ -56,13 +57,13 @@ pub async fn back_up(client: &Client, store: &Store, timeout: Duration) -> Resul
 /// Checks that the earlier backups have all their objects. Returns the start of the next manifest, and
 /// their folders.
 async fn continue_chain(
-    store: &Store,
+    target: &Target,
     chain: &mut Chain,
     sizes: &Sizes,
 ) -> Result<(Manifest, BTreeSet<String>)> {
     let (mut last, mut folders) = (Manifest::default(), BTreeSet::new());
     while let Some(manifest) = chain.next().await? {
-        chain.conflict_if_pruned(check_sizes(store, &manifest, sizes)).await?;
+        chain.conflict_if_pruned(check_sizes(target, &manifest, sizes)).await?;
         folders.append(&mut manifest.folders());
         last = manifest;
     }
@@ -70,7 +71,7 @@ async fn continue_chain(
         format: FORMAT,
         number: last.number + 1,
         previous: chain.hash.clone(),
-        attempt: random_attempt(),
+        attempt: target.random_attempt(),
         after: last.version,
         restores: last.restores,
         streams: last.streams,
@@ -80,15 +81,15 @@ async fn continue_chain(
 }
 
 /// The furthest intact progress towards `next`, as the start of a new attempt.
-async fn find_progress(store: &Store, next: &Manifest, sizes: Sizes) -> Result<Option<Manifest>> {
+async fn find_progress(target: &Target, next: &Manifest, sizes: Sizes) -> Result<Option<Manifest>> {
     let mut best = Manifest::default();
     for name in sizes.keys() {
         let Some((folder, PROGRESS)) = name.rsplit_once('/') else { continue };
         if Manifest::number_of_folder(folder) != Some(next.number) {
             continue;
         }
-        let read = Manifest::read(store, name).await;
-        match read.and_then(|(found, _)| check_sizes(store, &found, &sizes).map(|()| found)) {
+        let read = Manifest::read(target, name).await;
+        match read.and_then(|(found, _)| check_sizes(target, &found, &sizes).map(|()| found)) {
             Ok(found) if found.previous == next.previous && found.position > best.position => {
                 best = found
             }
@@ -100,16 +101,16 @@ async fn find_progress(store: &Store, next: &Manifest, sizes: Sizes) -> Result<O
     for object in &mut best.objects {
         object.attempt.get_or_insert(best.attempt);
     }
-    Ok(best.position.is_some().then(|| Manifest { attempt: random_attempt(), ..best }))
+    Ok(best.position.is_some().then(|| Manifest { attempt: target.random_attempt(), ..best }))
 }
 
-fn check_sizes(store: &Store, manifest: &Manifest, sizes: &Sizes) -> Result<()> {
+fn check_sizes(target: &Target, manifest: &Manifest, sizes: &Sizes) -> Result<()> {
     for (index, object) in manifest.objects.iter().enumerate() {
         let name = manifest.object_name(index);
-        let size = *sizes.get(&name).ok_or_else(|| Error::missing(&store.locate(&name)))?;
+        let size = *sizes.get(&name).ok_or_else(|| Error::missing(&target.locate(&name)))?;
         if size != object.bytes {
             let what = format!("it has {size} bytes instead of {}", object.bytes);
-            return Err(Error::damaged(&store.locate(&name), what));
+            return Err(Error::damaged(&target.locate(&name), what));
         }
     }
     Ok(())
@@ -118,19 +119,20 @@ fn check_sizes(store: &Store, manifest: &Manifest, sizes: &Sizes) -> Result<()> 
 /// `committed` has the folders of the earlier backups.
 async fn attempt(
     source: Source<'_>,
-    store: &Store,
+    target: &Target,
     start: Manifest,
     committed: &BTreeSet<String>,
 ) -> Result<Manifest> {
     let (name, folder) = (start.own_name(), start.folder());
-    let (mut uploader, cleanup) = (Uploader::new(store, &start), store.without_retries());
+    let (mut uploader, cleanup) = (Uploader::new(target, &start), target.without_retries());
     let captured = capture(source, &mut uploader, start).await;
     uploader.abandon().await;
     let conflict = || {
-        ErrorKind::Conflict.with(format!("a concurrent backup has written {}", store.locate(&name)))
+        ErrorKind::Conflict
+            .with(format!("a concurrent backup has written {}", target.locate(&name)))
     };
     let error = match captured {
-        Ok(manifest) if chain::commit(store, &manifest).await? == Creation::Created => {
+        Ok(manifest) if chain::commit(target, &manifest).await? == Creation::Created => {
             if let Err(error) = delete_abandoned(&cleanup, &manifest, committed).await {
                 tracing::warn!("objects of interrupted backups remain: {error}");
             }
@@ -144,7 +146,7 @@ async fn attempt(
         let is_used =
             |name: &str| winner.as_ref().is_some_and(|(winner, _)| winner.has_object(name));
         // A later backup or prune deletes whatever remains.
-        let _ = cleanup.delete_in(&folder, is_used).await;
+        let _ = cleanup.delete_in(&folder, &is_used).await;
     }
     // The winner deletes this attempt's folder, which can fail an upload.
     Err(if winner.is_some() && error.kind() == Some(ErrorKind::Store) { conflict() } else { error })
@@ -152,21 +154,16 @@ async fn attempt(
 
 /// Deletes the objects that no manifest can list any more, because their number is taken.
 async fn delete_abandoned(
-    store: &Store,
+    target: &Target,
     last: &Manifest,
     committed: &BTreeSet<String>,
 ) -> Result<()> {
-    for folder in store.folders(DATA).await? {
+    for folder in target.folders(DATA).await? {
         let is_decided =
             Manifest::number_of_folder(&folder).is_some_and(|number| number <= last.number);
         if is_decided && !committed.contains(&folder) {
-            store.delete_in(&folder, |name| last.has_object(name)).await?;
+            target.delete_in(&folder, &|name| last.has_object(name)).await?;
         }
     }
     Ok(())
 }
-
-/// Programs spawn a backup on a runtime with several threads.
-const _: fn(&Client, &Store) = |client, store| {
-    let _: &dyn Send = &back_up(client, store, Duration::ZERO);
-};

@@ -1,7 +1,7 @@
 //! Runs the capture loop, which the archive shares, until one round completes.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use archive::internal::{Capture, CaptureError, Copied, Step, Target};
 use common::archive::ArchivedBlock;
@@ -39,12 +39,8 @@ pub(crate) async fn capture(
 ) -> Result<Manifest> {
     let position = Version(manifest.position.take().unwrap_or(manifest.after));
     let streams_max = Knobs::default().pull_streams_max as usize;
-    let mut capture = Capture::new(
-        source.client.handle().clone(),
-        streams_max,
-        position,
-        Version(manifest.version),
-    );
+    let mut capture =
+        Capture::new(source.session.clone(), streams_max, position, Version(manifest.version));
     let gaps = manifest.gaps.iter().enumerate();
     let open_gaps = gaps.map(|(index, gap)| (StreamId(gap.stream), index)).collect();
     let mut draft = Draft { manifest, open_gaps, pulls_ids_apart: false };
@@ -70,7 +66,7 @@ pub(crate) async fn capture(
         tracing::info!("a trim overtook the backup at {}: {trimmed}", capture.position());
         draft.pulls_ids_apart = capture.position() == start && stalled > 0;
         if draft.pulls_ids_apart {
-            tokio::time::sleep(STALL_PAUSE).await;
+            source.target.sleep(STALL_PAUSE).await;
         }
     }
     draft.manifest.streams.retain(|_, stream| stream.next_offset > 0);
@@ -85,8 +81,7 @@ async fn run_round(
     draft: &mut Draft,
     uploader: &mut Uploader,
 ) -> Result<Option<client::Error>> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    draft.manifest.time_us = now.as_micros() as u64;
+    draft.manifest.time_us = source.target.wall().await.0;
     let mut round = retry!(source, capture.begin_round(draft))?;
     loop {
         let blocks = match retry!(source, capture.next(&mut round, draft))? {
@@ -107,13 +102,13 @@ async fn check_history(source: &Source<'_>, capture: &mut Capture, draft: &Draft
     let manifest = &draft.manifest;
     // The trims in an attempt's progress are those of its version.
     let after = capture.position().max(Version(manifest.version));
-    let now = retry!(source, source.client.read_version())?;
+    let now = retry!(source, source.session.read_version())?;
     if now < after {
         return Err(Error::diverged(format!(
             "the last backup is at {after}, the cluster at {now}"
         )));
     }
-    if retry!(source, source.client.handle().catalog(restore_count))? != manifest.restores {
+    if retry!(source, source.session.catalog(restore_count))? != manifest.restores {
         return Err(Error::diverged(
             "the cluster and the last backup differ by a restore or salvage",
         ));
@@ -165,8 +160,8 @@ impl Target for Draft {
     }
 
     /// Each replica trims the ids by itself. Alone, they are pulled from a random one.
-    fn group(&self, stream: StreamId) -> u8 {
-        (self.pulls_ids_apart && stream == StreamId::IDS).into()
+    fn is_pulled_apart(&self, stream: StreamId) -> bool {
+        self.pulls_ids_apart && stream == StreamId::IDS
     }
 
     fn note_round(

@@ -9,8 +9,8 @@ use futures_util::stream::{self, BoxStream};
 use serde::Deserialize;
 
 use crate::manifest::{DATA, MANIFEST_BYTES_MAX, MANIFESTS, without_bom};
-use crate::store::Creation;
-use crate::{Error, ErrorKind, Manifest, Result, Store};
+use crate::shell::Creation;
+use crate::{Error, ErrorKind, Manifest, Result, Target};
 
 const LATEST: &str = "latest";
 const LATEST_BYTES_MAX: u64 = 4096;
@@ -18,7 +18,7 @@ const MANIFESTS_IN_FLIGHT_MAX: usize = 4;
 
 /// Reads the manifests in order, and checks that each follows the one before.
 pub struct Chain {
-    store: Store,
+    pub(crate) target: Target,
     /// As they were when it was opened.
     pub(crate) numbers: RangeInclusive<u64>,
     manifests: BoxStream<'static, Result<(Manifest, String)>>,
@@ -38,54 +38,51 @@ struct Latest {
 
 impl Chain {
     /// Opens a store that has at least one backup.
-    ///
-    /// # Errors
-    /// [`ErrorKind::NotFound`] if it has none.
-    pub async fn open(store: &Store) -> Result<Self> {
-        let (numbers, latest_error) = survey(store).await?;
+    pub(crate) async fn open_for_reading(target: &Target) -> Result<Self> {
+        let (numbers, latest_error) = survey(target).await?;
         if numbers.is_empty() {
-            let what = format!("{} has no complete backup", store.locate(""));
+            let what = format!("{} has no complete backup", target.locate(""));
             return Err(ErrorKind::NotFound.with(what));
         }
-        Ok(Self::new(store, numbers, latest_error))
+        Ok(Self::new(target, numbers, latest_error))
     }
 
     /// Opens a store that a backup will be added to, and checks that it honours conditional writes.
-    pub(crate) async fn open_for_writing(store: &Store) -> Result<Self> {
-        let (numbers, latest_error) = survey(store).await?;
+    pub(crate) async fn open_for_writing(target: &Target) -> Result<Self> {
+        let (numbers, latest_error) = survey(target).await?;
         match latest_error {
             Some(error) if !numbers.is_empty() || error.kind() != Some(ErrorKind::Missing) => {
                 return Err(error);
             }
             _ => {}
         }
-        store.protect(MANIFESTS)?;
+        target.protect(MANIFESTS)?;
         for _ in 0..2 {
-            if store.write_new(LATEST, latest(*numbers.end()).into()).await? == Creation::Exists {
-                return Ok(Self::new(store, numbers, None));
+            if target.write_new(LATEST, latest(*numbers.end()).into()).await? == Creation::Exists {
+                return Ok(Self::new(target, numbers, None));
             }
         }
         Err(ErrorKind::Store.with(format!(
             "{} was overwritten despite If-None-Match; backups need conditional writes",
-            store.locate(LATEST)
+            target.locate(LATEST)
         )))
     }
 
     /// Reads the same manifests again, whatever a prune has added since.
     pub(crate) fn restart(&self) -> Self {
-        Self::new(&self.store, self.numbers.clone(), None)
+        Self::new(&self.target, self.numbers.clone(), None)
     }
 
-    fn new(store: &Store, numbers: RangeInclusive<u64>, latest_error: Option<Error>) -> Self {
-        let (source, first) = (store.clone(), *numbers.start());
+    fn new(target: &Target, numbers: RangeInclusive<u64>, latest_error: Option<Error>) -> Self {
+        let (source, first) = (target.clone(), *numbers.start());
         let read = move |number| {
-            let (store, name) = (source.clone(), name_in(first, number));
-            async move { Manifest::read(&store, &name).await }
+            let (target, name) = (source.clone(), name_in(first, number));
+            async move { Manifest::read(&target, &name).await }
         };
         let manifests =
             stream::iter(numbers.clone()).map(read).buffered(MANIFESTS_IN_FLIGHT_MAX).boxed();
-        let (store, hash) = (store.clone(), String::new());
-        Self { store, numbers, manifests, latest_error, number: first - 1, version: 0, hash }
+        let (target, hash) = (target.clone(), String::new());
+        Self { target, numbers, manifests, latest_error, number: first - 1, version: 0, hash }
     }
 
     /// The highest number of a later backup that has data but no manifest. It is running, was interrupted, or
@@ -94,7 +91,7 @@ impl Chain {
     /// # Errors
     /// If the store fails.
     pub async fn incomplete(self) -> Result<Option<u64>> {
-        let folders = self.store.folders(DATA).await?;
+        let folders = self.target.folders(DATA).await?;
         let highest = folders.iter().filter_map(|folder| Manifest::number_of_folder(folder)).max();
         Ok(highest.filter(|number| number > self.numbers.end()))
     }
@@ -109,7 +106,7 @@ impl Chain {
             return self.latest_error.take().map_or(Ok(None), Err);
         };
         let name = name_in(*self.numbers.start(), self.number + 1);
-        let object = self.store.locate(&name);
+        let object = self.target.locate(&name);
         if manifest.position.is_some() {
             return Err(Error::damaged(&object, "it is the progress of an unfinished backup"));
         }
@@ -131,7 +128,7 @@ impl Chain {
         match result {
             Err(error)
                 if error.kind() == Some(ErrorKind::Missing)
-                    && listed(&self.store).await?.start() > self.numbers.start() =>
+                    && listed(&self.target).await?.start() > self.numbers.start() =>
             {
                 Err(ErrorKind::Conflict.with("a concurrent prune has replaced the oldest backups"))
             }
@@ -141,27 +138,27 @@ impl Chain {
 }
 
 /// Adds a backup whose objects are durable. `Exists` means that another backup has taken its number.
-pub(crate) async fn commit(store: &Store, manifest: &Manifest) -> Result<Creation> {
+pub(crate) async fn commit(target: &Target, manifest: &Manifest) -> Result<Creation> {
     // A prune may have deleted the manifest that had this number.
-    if create(store, manifest).await? == Creation::Exists
-        || *listed(store).await?.start() > manifest.number
+    if create(target, manifest).await? == Creation::Exists
+        || *listed(target).await?.start() > manifest.number
     {
         return Ok(Creation::Exists);
     }
-    store.write(LATEST, latest(manifest.number).into()).await?;
+    target.write(LATEST, vec![latest(manifest.number).into()]).await?;
     Ok(Creation::Created)
 }
 
 /// Writes a manifest, unless another one has its name.
-pub(crate) async fn create(store: &Store, manifest: &Manifest) -> Result<Creation> {
+pub(crate) async fn create(target: &Target, manifest: &Manifest) -> Result<Creation> {
     let (name, bytes) = (manifest.own_name(), manifest.encode());
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         let what = format!("{name} has {} bytes; the limit is {MANIFEST_BYTES_MAX}", bytes.len());
         return Err(ErrorKind::Store.with(what));
     }
     // A retried request can find its own first attempt.
-    if store.write_new(&name, bytes.clone()).await? == Creation::Exists
-        && store.read(&name, MANIFEST_BYTES_MAX).await? != bytes
+    if target.write_new(&name, bytes.clone()).await? == Creation::Exists
+        && target.read(&name, MANIFEST_BYTES_MAX).await? != bytes
     {
         return Ok(Creation::Exists);
     }
@@ -169,22 +166,22 @@ pub(crate) async fn create(store: &Store, manifest: &Manifest) -> Result<Creatio
 }
 
 /// The numbers of the backups that must exist, and what is wrong with `latest`.
-async fn survey(store: &Store) -> Result<(RangeInclusive<u64>, Option<Error>)> {
-    let mut latest = read_latest(store).await;
-    if matches!(&latest, Err(error) if !is_about_content(error)) {
+async fn survey(target: &Target) -> Result<(RangeInclusive<u64>, Option<Error>)> {
+    let mut latest = read_latest(target).await;
+    if matches!(&latest, Err(error) if !error.is_lost()) {
         return latest.map(|count| (1..=count, None));
     }
-    let (first, listed) = listed(store).await?.into_inner();
+    let (first, listed) = listed(target).await?.into_inner();
     if latest.is_err() && listed > 0 {
         // The first backup may have run between the two requests.
-        latest = read_latest(store).await;
+        latest = read_latest(target).await;
     }
     Ok((first..=listed.max(*latest.as_ref().unwrap_or(&0)), latest.err()))
 }
 
 /// From the chain's start to the highest manifest.
-async fn listed(store: &Store) -> Result<RangeInclusive<u64>> {
-    let names = store.list(MANIFESTS).await?;
+async fn listed(target: &Target) -> Result<RangeInclusive<u64>> {
+    let names = target.list(MANIFESTS).await?;
     let numbers = || names.keys().filter_map(|name| Manifest::number_of(name));
     let bases = numbers().filter(|number| names.contains_key(&Manifest::base_name(*number)));
     Ok(bases.fold(1, u64::max)..=numbers().fold(0, u64::max))
@@ -195,15 +192,11 @@ fn name_in(first: u64, number: u64) -> String {
     if number == first && first > 1 { Manifest::base_name(number) } else { Manifest::name(number) }
 }
 
-async fn read_latest(store: &Store) -> Result<u64> {
-    let bytes = store.read(LATEST, LATEST_BYTES_MAX).await?;
+async fn read_latest(target: &Target) -> Result<u64> {
+    let bytes = target.read(LATEST, LATEST_BYTES_MAX).await?;
     let latest: Latest = serde_json::from_slice(without_bom(&bytes))
-        .map_err(|error| Error::damaged(&store.locate(LATEST), error))?;
+        .map_err(|error| Error::damaged(&target.locate(LATEST), error))?;
     Ok(latest.backup)
-}
-
-fn is_about_content(error: &Error) -> bool {
-    matches!(error.kind(), Some(ErrorKind::Missing | ErrorKind::Damaged))
 }
 
 fn latest(number: u64) -> String {

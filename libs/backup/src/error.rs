@@ -79,6 +79,11 @@ impl Error {
         }
     }
 
+    /// Whether an object is missing or damaged.
+    pub(crate) const fn is_lost(&self) -> bool {
+        matches!(self.kind(), Some(ErrorKind::Missing | ErrorKind::Damaged))
+    }
+
     pub(crate) fn damaged(object: &str, what: impl Display) -> Self {
         ErrorKind::Damaged.with(format!("{object}: {what}"))
     }
@@ -92,8 +97,4 @@ impl Error {
             "{what}. The target holds backups of another cluster or history; use a new target"
         ))
     }
-}
-
-pub(crate) fn invalid(what: impl ToString) -> Error {
-    ErrorKind::Location.with(what.to_string())
 }

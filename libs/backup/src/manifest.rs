@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use archive::internal::is_expiring;
 use bytes::Bytes;
 use common::{StreamId, Version};
-use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{Error, ErrorKind, Result, Store};
-
-/// Streams whose gaps do not prevent a restore.
-pub(crate) const EXPIRING: [StreamId; 2] = [StreamId::IDS, StreamId::AUDIT];
+use crate::{Error, ErrorKind, Result, Target};
 
 /// The format of data objects, and of a manifest without zstd blocks.
 pub(crate) const FORMAT: u32 = 1;
@@ -138,7 +135,7 @@ impl Manifest {
 
     /// The gaps, except those of idempotency ids and audit records, which expire anyway.
     pub fn record_gaps(&self) -> impl Iterator<Item = &Gap> {
-        self.gaps.iter().filter(|gap| !EXPIRING.contains(&StreamId(gap.stream)))
+        self.gaps.iter().filter(|gap| !is_expiring(StreamId(gap.stream)))
     }
 
     /// Every version after [`Manifest::after`] and through this one can be restored exactly, as can
@@ -209,8 +206,8 @@ impl Manifest {
     }
 
     /// Returns the manifest and its hash.
-    pub(crate) async fn read(store: &Store, name: &str) -> Result<(Self, String)> {
-        Self::decode(&store.locate(name), &store.read(name, MANIFEST_BYTES_MAX).await?)
+    pub(crate) async fn read(target: &Target, name: &str) -> Result<(Self, String)> {
+        Self::decode(&target.locate(name), &target.read(name, MANIFEST_BYTES_MAX).await?)
     }
 
     fn decode(object: &str, bytes: &[u8]) -> Result<(Self, String)> {
@@ -254,12 +251,6 @@ impl Manifest {
 /// An editor may have added one.
 pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
-
-pub(crate) fn random_attempt() -> u64 {
-    let random = generate(&SystemRandom::new()).expect("the system has random numbers");
-    // JSON readers that use doubles keep 53 bits.
-    u64::from_le_bytes(random.expose()) >> 11
 }
 
 fn folder(parent: &str, number: u64, attempt: u64) -> String {

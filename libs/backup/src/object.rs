@@ -10,7 +10,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use common::archive::ArchivedBlock;
 use common::message::PulledBlock;
 use common::{Offset, StreamId, Version, WallTime};
-use object_store::PutPayload;
 
 use crate::manifest::FORMAT;
 
@@ -42,6 +41,13 @@ impl Batch {
             blocks: blocks.iter().map(|block| (block.entry, block.body.clone())).collect(),
         };
         blocks.chunk_by(|one, next| one.version == next.version).map(batch).collect()
+    }
+
+    pub(crate) fn into_blocks(self) -> impl Iterator<Item = ArchivedBlock> {
+        let Self { version, commit_time, blocks } = self;
+        blocks
+            .into_iter()
+            .map(move |(entry, body)| ArchivedBlock::new(version, commit_time, entry, body))
     }
 }
 
@@ -89,9 +95,9 @@ impl Encoder {
         self.parts_bytes + self.buffer.len()
     }
 
-    pub(crate) fn finish(mut self) -> PutPayload {
+    pub(crate) fn finish(mut self) -> Vec<Bytes> {
         self.flush();
-        self.parts.into_iter().collect()
+        self.parts
     }
 
     fn make_room(&mut self, bytes: usize) {

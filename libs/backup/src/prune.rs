@@ -8,11 +8,11 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use common::Version;
 
-use crate::manifest::{BASE_DATA, DATA, LATEST_FORMAT, MANIFESTS, random_attempt};
+use crate::manifest::{BASE_DATA, DATA, LATEST_FORMAT, MANIFESTS};
 use crate::replay::Replay;
-use crate::store::Creation;
+use crate::shell::Creation;
 use crate::upload::Uploader;
-use crate::{Batch, Chain, ErrorKind, Gap, Manifest, Result, Store, chain};
+use crate::{Batch, Chain, ErrorKind, Gap, Manifest, Result, Target, chain};
 
 /// The result of [`prune`].
 #[derive(Clone, Debug)]
@@ -27,13 +27,10 @@ pub struct Pruned {
 }
 
 /// Keeps the newest backups, and of the older ones the records that these still need.
-///
-/// # Errors
-/// See [`ErrorKind`]. The backups to keep stay restorable, and another call finishes the work.
-pub async fn prune(store: &Store, keep: NonZeroU64) -> Result<Pruned> {
+pub async fn prune(target: &Target, keep: NonZeroU64) -> Result<Pruned> {
     // Nothing is written to a location that has no backup.
-    Chain::open(store).await?;
-    let mut chain = Chain::open_for_writing(store).await?;
+    Chain::open_for_reading(target).await?;
+    let mut chain = Chain::open_for_writing(target).await?;
     let (first, last) = chain.numbers.clone().into_inner();
     let number = last.saturating_sub(keep.get() - 1).max(first);
     let (mut oldest, mut hash, mut bytes) = (Manifest::default(), String::new(), 0);
@@ -45,20 +42,22 @@ pub async fn prune(store: &Store, keep: NonZeroU64) -> Result<Pruned> {
         }
     }
     if number > first {
-        oldest = write_base(store, chain.restart(), empty_base(oldest, hash)).await?;
+        oldest =
+            write_base(target, chain.restart(), empty_base(oldest, hash, target.random_attempt()))
+                .await?;
     }
     if oldest.is_base() {
-        let replaced = replaced_folders(store, &oldest).await?;
+        let replaced = replaced_folders(target, &oldest).await?;
         // A copy of a target may have the old backups, and only a part of their base.
         if number == first && !replaced.is_empty() {
-            verify(store, &oldest).await?;
+            verify(target, &oldest).await?;
         }
         // The manifest with the base's number stays, so that no slow backup can take that number.
-        store
-            .delete_in(MANIFESTS, |name| Manifest::number_of(name).is_none_or(|of| of >= number))
+        target
+            .delete_in(MANIFESTS, &|name| Manifest::number_of(name).is_none_or(|of| of >= number))
             .await?;
         for folder in replaced {
-            store.delete_in(&folder, |_| false).await?;
+            target.delete_in(&folder, &|_| false).await?;
         }
     }
     Ok(Pruned {
@@ -68,7 +67,7 @@ pub async fn prune(store: &Store, keep: NonZeroU64) -> Result<Pruned> {
     })
 }
 
-fn empty_base(last: Manifest, hash: String) -> Manifest {
+fn empty_base(last: Manifest, hash: String, attempt: u64) -> Manifest {
     let trimmed = last.streams.iter().filter(|(_, stream)| stream.first_offset > 0);
     let gaps = trimmed.map(|(id, stream)| Gap {
         stream: *id,
@@ -81,7 +80,7 @@ fn empty_base(last: Manifest, hash: String) -> Manifest {
         format: LATEST_FORMAT,
         previous: String::new(),
         replaces: Some(hash),
-        attempt: random_attempt(),
+        attempt,
         after: 0,
         records: 0,
         gaps: gaps.collect(),
@@ -90,30 +89,30 @@ fn empty_base(last: Manifest, hash: String) -> Manifest {
     }
 }
 
-async fn write_base(store: &Store, mut chain: Chain, mut base: Manifest) -> Result<Manifest> {
-    store.protect(BASE_DATA)?;
-    let mut uploader = Uploader::new(store, &base);
-    let filled = fill(store, &mut chain, &mut uploader, &mut base).await;
+async fn write_base(target: &Target, mut chain: Chain, mut base: Manifest) -> Result<Manifest> {
+    target.protect(BASE_DATA)?;
+    let mut uploader = Uploader::new(target, &base);
+    let filled = fill(target, &mut chain, &mut uploader, &mut base).await;
     uploader.abandon().await;
     let error = match chain.conflict_if_pruned(filled).await {
-        Ok(()) if chain::create(store, &base).await? == Creation::Created => return Ok(base),
+        Ok(()) if chain::create(target, &base).await? == Creation::Created => return Ok(base),
         Ok(()) => ErrorKind::Conflict
-            .with(format!("a concurrent prune has written {}", store.locate(&base.own_name()))),
+            .with(format!("a concurrent prune has written {}", target.locate(&base.own_name()))),
         Err(error) => error,
     };
     // The next prune deletes whatever remains.
-    let _ = store.without_retries().delete_in(&base.folder(), |_| false).await;
+    let _ = target.without_retries().delete_in(&base.folder(), &|_| false).await;
     Err(error)
 }
 
 /// Copies the blocks that are not trimmed at the base's version, and verifies the copy.
 async fn fill(
-    store: &Store,
+    target: &Target,
     chain: &mut Chain,
     uploader: &mut Uploader,
     base: &mut Manifest,
 ) -> Result<()> {
-    let mut replay = Replay::new(store, Version::MAX);
+    let mut replay = Replay::new(target, Version::MAX);
     while let Some(manifest) = chain.next().await?.filter(|of| of.number <= base.number) {
         for gap in &manifest.gaps {
             narrow_gap(&mut base.gaps, gap.stream, gap.end_offset, gap.through);
@@ -129,7 +128,7 @@ async fn fill(
         }
     }
     base.objects = uploader.finish().await?;
-    verify(store, base).await
+    verify(target, base).await
 }
 
 /// Also updates the base's gaps and record count.
@@ -158,15 +157,15 @@ fn narrow_gap(gaps: &mut [Gap], stream: u64, end_offset: u64, through: u64) {
     }
 }
 
-async fn verify(store: &Store, base: &Manifest) -> Result<()> {
-    let mut replay = Replay::new(store, Version::MAX);
+async fn verify(target: &Target, base: &Manifest) -> Result<()> {
+    let mut replay = Replay::new(target, Version::MAX);
     replay.begin(base.clone());
     while replay.next().await?.is_some() {}
     Ok(())
 }
 
-async fn replaced_folders(store: &Store, base: &Manifest) -> Result<Vec<String>> {
-    let mut folders = [store.folders(DATA).await?, store.folders(BASE_DATA).await?].concat();
+async fn replaced_folders(target: &Target, base: &Manifest) -> Result<Vec<String>> {
+    let mut folders = [target.folders(DATA).await?, target.folders(BASE_DATA).await?].concat();
     folders.retain(|folder| {
         *folder != base.folder()
             && Manifest::number_of_folder(folder).is_some_and(|number| number <= base.number)

@@ -4,20 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use common::{StreamId, Version};
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::manifest::Object;
-use crate::{Batch, Chain, Error, Manifest, Result, Store, object};
+use crate::shell::Task;
+use crate::{Batch, Chain, Error, Manifest, Result, Target, object};
 
 /// Objects are fetched ahead until they reach this size together.
 const PREFETCH_BYTES: u64 = 24 << 20;
 
 /// Reads every object of every backup, and calls `verified` after each backup.
-///
-/// # Errors
-/// Names the first object that is missing or damaged.
-pub async fn verify(store: &Store, mut verified: impl FnMut(&Manifest)) -> Result<()> {
-    let (mut chain, mut replay) = (Chain::open(store).await?, Replay::new(store, Version::MAX));
+pub async fn verify(target: &Target, mut verified: impl FnMut(&Manifest)) -> Result<()> {
+    let (mut chain, mut replay) =
+        (Chain::open_for_reading(target).await?, Replay::new(target, Version::MAX));
     while let Some(manifest) = chain.next().await? {
         replay.begin(manifest);
         while chain.conflict_if_pruned(replay.next().await).await?.is_some() {}
@@ -27,23 +25,25 @@ pub async fn verify(store: &Store, mut verified: impl FnMut(&Manifest)) -> Resul
 }
 
 pub(crate) struct Replay {
-    store: Store,
+    target: Target,
     /// Objects that start after this version are not read.
     through: Version,
     pub(crate) manifest: Manifest,
     /// The index of the next object to return.
     index: usize,
-    fetches: VecDeque<JoinHandle<Result<Vec<Batch>>>>,
+    fetches: VecDeque<Task<Result<Vec<Batch>>>>,
     version: Version,
     next_offsets: BTreeMap<u64, u64>,
     /// The end offsets of this backup's gaps, by stream and start offset.
     gaps: BTreeMap<(u64, u64), u64>,
+    /// After a skipped object, the offsets are left to the caller.
+    has_holes: bool,
 }
 
 impl Replay {
-    pub(crate) fn new(store: &Store, through: Version) -> Self {
+    pub(crate) fn new(target: &Target, through: Version) -> Self {
         Self {
-            store: store.clone(),
+            target: target.clone(),
             through,
             manifest: Manifest::default(),
             index: 0,
@@ -51,6 +51,7 @@ impl Replay {
             version: Version::ZERO,
             next_offsets: BTreeMap::new(),
             gaps: BTreeMap::new(),
+            has_holes: false,
         }
     }
 
@@ -65,19 +66,37 @@ impl Replay {
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
         self.prefetch();
         let Some(fetch) = self.fetches.pop_front() else {
-            if self.index == self.manifest.objects.len() {
+            if self.index == self.manifest.objects.len() && !self.has_holes {
                 self.check_ends()?;
             }
             return Ok(None);
         };
-        let batches = fetch.await.expect("a fetch does not panic")?;
+        // After an error or a cancellation, the later fetches must not take this object's place.
+        let later = std::mem::take(&mut self.fetches);
+        let batches = fetch.join().await?;
         for batch in &batches {
             self.check(batch).map_err(|what| {
-                Error::damaged(&self.store.locate(&self.manifest.object_name(self.index)), what)
+                Error::damaged(&self.target.locate(&self.manifest.object_name(self.index)), what)
             })?;
         }
+        self.fetches = later;
         self.index += 1;
         Ok(Some(batches))
+    }
+
+    /// Skips the object on which [`Replay::next`] has failed.
+    pub(crate) const fn skip_object(&mut self) {
+        self.index += 1;
+        self.has_holes = true;
+    }
+
+    /// A bound on the versions of the next object, if there is one.
+    pub(crate) fn object_end(&self) -> Option<Version> {
+        self.manifest.objects.get(self.index)?;
+        let next = self.manifest.objects.get(self.index + 1);
+        Some(Version(
+            next.map_or(self.manifest.version, |next| next.first_version.saturating_sub(1)),
+        ))
     }
 
     fn prefetch(&mut self) {
@@ -88,12 +107,11 @@ impl Replay {
             }
             bytes = bytes.saturating_add(object.bytes);
             if index >= self.index + self.fetches.len() {
-                let (store, name) = (self.store.clone(), self.manifest.object_name(index));
-                self.fetches.push_back(tokio::spawn(async move {
-                    let bytes = store.read(&name, object.bytes).await?;
-                    let decoded = spawn_blocking(move || decode(&object, bytes)).await;
-                    let decoded = decoded.expect("decoding does not panic");
-                    decoded.map_err(|what| Error::damaged(&store.locate(&name), what))
+                let (target, name) = (self.target.clone(), self.manifest.object_name(index));
+                self.fetches.push_back(self.target.start(async move {
+                    let bytes = target.read(&name, object.bytes).await?;
+                    let decoded = target.compute(move || decode(&object, bytes)).join().await;
+                    decoded.map_err(|what| Error::damaged(&target.locate(&name), what))
                 }));
             }
         }
@@ -105,6 +123,9 @@ impl Replay {
             return Err(format!("{version} is out of order"));
         }
         self.version = version;
+        if self.has_holes {
+            return Ok(());
+        }
         for (entry, _) in &batch.blocks {
             let (stream, found) = (entry.stream, entry.base_offset);
             let next = self.next_offset(stream.0);
@@ -125,7 +146,7 @@ impl Replay {
             if found != listed {
                 let what = format!("{} ends at o{found} instead of o{listed}", StreamId(stream));
                 let name = self.manifest.own_name();
-                return Err(Error::damaged(&self.store.locate(&name), what));
+                return Err(Error::damaged(&self.target.locate(&name), what));
             }
         }
         Ok(())

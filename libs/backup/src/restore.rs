@@ -1,17 +1,20 @@
-//! Chooses the blocks and trims of a restored log.
+//! A chain of backups as the source of a restore.
 //!
 //! At a backup's own version, its trims apply. At a version between two backups, the trims of the earlier one
 //! apply, because what allowed the later trims may not be committed yet. The later backup must then have no
 //! gap before that version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use archive::internal::{EPOCH_MARGIN, early_ends, list_names};
+use archive::internal::{
+    self, EPOCH_MARGIN, ForkPoint, Plan, Position, Selection, StreamHistory, Survey,
+};
+use common::archive::ArchivedBlock;
 use common::catalog::{Catalog, Fork};
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
-use crate::replay::Replay;
-use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Store};
+use crate::scan::{Scan, Scanned};
+use crate::{Batch, Chain, Error, ErrorKind, Manifest, Result, Target};
 
 /// What a restore produces.
 #[derive(Clone, Debug)]
@@ -61,70 +64,73 @@ pub struct Restore {
     pub records: u64,
     /// Bytes of the blocks returned so far.
     pub bytes: u64,
-    chain: Chain,
-    replay: Replay,
-    next_offsets: BTreeMap<StreamId, Offset>,
-    catalog: Catalog,
-    commit_time: WallTime,
-    /// The fork's version and the chain's next stream id, until the fork is returned.
-    fork: Option<(Version, StreamId)>,
-    shifted_at: Option<WallTime>,
+    plan: Plan,
+    selection: Selection,
+    scan: Scan,
+    /// The last versions of the lost objects that the plan avoids.
+    skipped: Vec<Version>,
+    /// Until its blocks are returned.
+    fork: Option<ForkPoint>,
+}
+
+/// A restore that yields blocks, and can skip lost objects.
+pub struct Blocks(pub Restore);
+
+/// Reads the manifests, and plans a restore to `version` or to the last backup.
+pub async fn plan_restore(
+    target: &Target,
+    version: Option<Version>,
+    accept_loss: bool,
+) -> Result<Restore> {
+    let mut chain = Chain::open_for_reading(target).await?;
+    let (previous, backup, newest) = find(&mut chain, version).await?;
+    let version = version.unwrap_or(Version(backup.version));
+    if version.0 < backup.version && backup.is_base() {
+        let what =
+            format!("cannot restore {version}: the backups before v{} are pruned", backup.version);
+        return Err(ErrorKind::Version.with(what));
+    }
+    let histories = histories(&previous, &backup);
+    let plan = Plan::new(&histories, version);
+    if !accept_loss {
+        plan.check_whole(&histories, Version(backup.version))
+            .map_err(|what| ErrorKind::Gap.with(what))?;
+    }
+    let cut = plan.early_ends().map(|(stream, through)| {
+        (stream, CutStream { name: backup.stream_name(stream.0).to_owned(), through })
+    });
+    let epoch = Epoch(newest.epoch + EPOCH_MARGIN);
+    let served_at = WallTime(newest.time_us);
+    Ok(Restore {
+        point: RestorePoint {
+            version,
+            backup: backup.number,
+            epoch,
+            served_at,
+            cut: cut.collect(),
+        },
+        trims: trims_of(&plan),
+        records: 0,
+        bytes: 0,
+        selection: Selection::new(&plan, |_| true),
+        plan,
+        scan: Scan::new(&chain, backup.number, version),
+        skipped: Vec::new(),
+        fork: Some(ForkPoint {
+            version: Version(newest.version + Fork::VERSION_MARGIN),
+            next_stream: StreamId(newest.next_stream),
+            served_at,
+            kafka_shifted_at: None,
+        }),
+    })
 }
 
 impl Restore {
-    /// Reads the manifests, and plans a restore to `version` or to the last backup. With `accept_loss`, a
-    /// stream with a gap before `version` ends where its gap starts.
-    ///
-    /// # Errors
-    /// See [`ErrorKind`].
-    pub async fn open(store: &Store, version: Option<Version>, accept_loss: bool) -> Result<Self> {
-        let mut chain = Chain::open(store).await?;
-        let (previous, target, newest) = find(&mut chain, version).await?;
-        let version = version.unwrap_or(Version(target.version));
-        let is_between = version.0 < target.version;
-        let cut = if is_between { cut_streams(&target, version) } else { BTreeMap::new() };
-        if is_between && target.is_base() {
-            let what = format!(
-                "cannot restore {version}: the backups before v{} are pruned",
-                target.version
-            );
-            return Err(ErrorKind::Version.with(what));
-        }
-        if !cut.is_empty() && !accept_loss {
-            return Err(gap_error(&target, version));
-        }
-        let mut trims = trims_of(if is_between { &previous } else { &target });
-        for stream in crate::manifest::EXPIRING {
-            let lost = target.gaps.iter().filter(|gap| gap.stream == stream.0);
-            if let Some(gap) = lost.rev().find(|gap| is_between && gap.after < version.0) {
-                // Lookups then report an unknown outcome instead of "not committed", and the verifier a trim.
-                trims.insert(stream, Trim::new(gap.through.min(version.0), gap.end_offset));
-            }
-        }
-        let (epoch, served_at) = (Epoch(newest.epoch + EPOCH_MARGIN), WallTime(newest.time_us));
-        Ok(Self {
-            point: RestorePoint { version, backup: target.number, epoch, served_at, cut },
-            trims,
-            records: 0,
-            bytes: 0,
-            chain: chain.restart(),
-            replay: Replay::new(store, version),
-            next_offsets: BTreeMap::new(),
-            catalog: Catalog::default(),
-            commit_time: WallTime(0),
-            fork: Some((
-                Version(newest.version + Fork::VERSION_MARGIN),
-                StreamId(newest.next_stream),
-            )),
-            shifted_at: None,
-        })
-    }
-
     /// Puts the fork above the versions that the lost cluster may have reached by `now`, so that readers of
     /// those are refused too. Call it before [`Restore::next`].
     pub fn abandon_until(&mut self, now: WallTime) {
         let served_at = &mut self.point.served_at;
-        if let Some((version, _)) = &mut self.fork {
+        if let Some(ForkPoint { version, .. }) = &mut self.fork {
             *version = version.plus(Fork::versions_between(*served_at, now));
             *served_at = now.max(*served_at);
         }
@@ -132,7 +138,9 @@ impl Restore {
 
     /// Makes Kafka offsets continue above all that the lost cluster may have used by `now`.
     pub fn shift_kafka_offsets(&mut self, now: WallTime) {
-        self.shifted_at = Some(now.max(self.point.served_at));
+        if let Some(fork) = &mut self.fork {
+            fork.kafka_shifted_at = Some(now.max(self.point.served_at));
+        }
     }
 
     /// The next versions, verified. The last ones mark the fork, above every version of the chain.
@@ -140,83 +148,102 @@ impl Restore {
     /// # Errors
     /// Names an object that is missing or damaged.
     pub async fn next(&mut self) -> Result<Option<Vec<Batch>>> {
-        while self.fork.is_some() {
-            if let Some(mut batches) =
-                self.chain.conflict_if_pruned(self.replay.next().await).await?
-            {
-                batches.retain(|batch| batch.version <= self.point.version);
-                batches.iter_mut().try_for_each(|batch| self.select(batch))?;
-                batches.retain(|batch| !batch.blocks.is_empty());
-                return Ok(Some(batches));
-            }
-            if self.replay.manifest.number == self.point.backup {
-                return Ok(self
-                    .fork
-                    .take()
-                    .map(|(version, stream)| self.mark_fork(version, stream)));
-            }
-            let missing = || Error::missing(&Manifest::name(self.point.backup));
-            self.replay.begin(self.chain.next().await?.ok_or_else(missing)?);
-            for gap in &self.replay.manifest.gaps {
-                if let Some(trim) = self.trims.get_mut(&StreamId(gap.stream))
-                    && trim.first_offset.0 == gap.end_offset
-                {
-                    trim.last_trimmed = trim.last_trimmed.min(Version(gap.through));
+        Ok(self.next_blocks().await?.as_deref().map(Batch::all_of))
+    }
+
+    async fn next_blocks(&mut self) -> Result<Option<Vec<ArchivedBlock>>> {
+        while let Some(fork) = self.fork {
+            match self.scan.next().await? {
+                Scanned::Blocks(blocks) => return self.select(blocks).map(Some),
+                Scanned::Gaps(gaps) => {
+                    for gap in gaps {
+                        self.note_end(
+                            StreamId(gap.stream),
+                            Version(gap.through),
+                            Offset(gap.end_offset),
+                        );
+                    }
+                }
+                Scanned::Lost { through, .. } if self.skipped.contains(&through) => {
+                    self.scan.skip()
+                }
+                Scanned::Lost { error, .. } => return Err(error),
+                Scanned::End => {
+                    let blocks = self.selection.finish(fork).map_err(|what| self.damaged(what))?;
+                    self.fork = None;
+                    return Ok(Some(blocks));
                 }
             }
         }
         Ok(None)
     }
 
-    /// Drops the blocks that are trimmed or cut off.
-    fn select(&mut self, batch: &mut Batch) -> Result<()> {
-        let version = batch.version;
-        self.commit_time = self.commit_time.max(batch.commit_time);
-        batch.blocks.retain(|(entry, _)| match self.trims.get_mut(&entry.stream) {
-            Some(trim) if version <= trim.through => {
-                if entry.base_offset.plus(u64::from(entry.record_count)) == trim.first_offset {
-                    trim.last_trimmed = version;
-                }
-                false
-            }
-            _ => self.point.cut.get(&entry.stream).is_none_or(|cut| version <= cut.through),
-        });
-        let damaged = |what: String| Error::damaged(&Manifest::name(self.point.backup), what);
-        for (entry, body) in &batch.blocks {
-            let (stream, count) = (entry.stream, u64::from(entry.record_count));
-            let next = self.next_offset(stream);
-            if entry.base_offset != next {
-                return Err(damaged(format!("{stream} lacks {next}, which is not trimmed")));
-            }
-            self.next_offsets.insert(stream, next.plus(count));
-            self.records += if stream.is_system() { 0 } else { count };
-            self.bytes += body.len() as u64;
-            if stream == StreamId::CATALOG && !self.catalog.apply_block(body) {
-                return Err(damaged(format!("the catalog is invalid at {version}")));
-            }
+    fn select(&mut self, blocks: Vec<ArchivedBlock>) -> Result<Vec<ArchivedBlock>> {
+        for block in &blocks {
+            self.note_end(block.entry.stream, block.version, block.end_offset());
         }
-        Ok(())
+        let blocks = self.selection.select(blocks).map_err(|what| self.damaged(what))?;
+        for ArchivedBlock { entry, body, .. } in &blocks {
+            self.records +=
+                if entry.stream.is_system() { 0 } else { u64::from(entry.record_count) };
+            self.bytes += body.len() as u64;
+        }
+        Ok(blocks)
     }
 
-    fn next_offset(&self, stream: StreamId) -> Offset {
-        let first = || self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset);
-        self.next_offsets.get(&stream).copied().unwrap_or_else(first)
+    /// The record before `end_offset` has at most this version.
+    fn note_end(&mut self, stream: StreamId, version: Version, end_offset: Offset) {
+        if let Some(trim) =
+            self.trims.get_mut(&stream).filter(|trim| trim.first_offset == end_offset)
+        {
+            trim.last_trimmed = trim.last_trimmed.min(version);
+        }
     }
 
-    fn mark_fork(&mut self, version: Version, stream: StreamId) -> Vec<Batch> {
-        let (fork, end) = (Fork::new(self.point.version, version), |id| self.next_offset(id));
-        let fork = fork.with_offsets(&self.catalog, end, self.shifted_at);
-        let first = self.next_offset(StreamId::CATALOG);
-        let blocks =
-            fork.blocks(std::mem::take(&mut self.catalog), stream, first, self.commit_time);
-        Batch::all_of(&blocks)
+    fn damaged(&self, what: String) -> Error {
+        Error::damaged(&Manifest::name(self.point.backup), what)
     }
 }
 
-impl Trim {
-    const fn new(through: u64, first_offset: u64) -> Self {
-        let last_trimmed = Version(if first_offset == 0 { 0 } else { through });
-        Self { through: Version(through), first_offset: Offset(first_offset), last_trimmed }
+impl Blocks {
+    /// Reads all objects, and narrows each stream to intact blocks. Returns the errors of the lost objects.
+    /// Call it before [`Blocks::next`].
+    pub async fn skip_damage(&mut self) -> Result<Vec<Error>> {
+        let restore = &mut self.0;
+        let mut scan = restore.scan.restart();
+        let mut survey = Survey::default();
+        let mut damage = Vec::new();
+        loop {
+            match scan.next().await? {
+                Scanned::Blocks(blocks) => {
+                    let noted =
+                        blocks.iter().try_for_each(|block| survey.note(&restore.plan, block));
+                    noted.map_err(|what| restore.damaged(what))?;
+                }
+                Scanned::Gaps(_) => {}
+                Scanned::Lost { error, through } => {
+                    restore.skipped.push(through);
+                    damage.push(error);
+                    scan.skip();
+                }
+                Scanned::End => break,
+            }
+        }
+        survey.narrow(&mut restore.plan, restore.skipped.last().copied().unwrap_or_default());
+        restore.trims = trims_of(&restore.plan);
+        restore.selection = Selection::new(&restore.plan, |_| true);
+        Ok(damage)
+    }
+
+    /// Has the streams that lack records.
+    #[must_use]
+    pub const fn plan(&self) -> &Plan {
+        &self.0.plan
+    }
+
+    /// Like [`Restore::next`].
+    pub async fn next(&mut self) -> Result<Option<Vec<ArchivedBlock>>> {
+        self.0.next_blocks().await
     }
 }
 
@@ -249,39 +276,51 @@ async fn find(
     Ok((previous, target, newest))
 }
 
-fn trims_of(manifest: &Manifest) -> BTreeMap<StreamId, Trim> {
-    let trimmed = manifest.streams.iter().filter(|(_, stream)| stream.trimmed_through > 0);
-    trimmed
-        .map(|(id, it)| (StreamId(*id), Trim::new(it.trimmed_through, it.first_offset)))
-        .collect()
-}
-
-/// Streams with a gap before `version`, and those that must not be ahead of them.
-fn cut_streams(manifest: &Manifest, version: Version) -> BTreeMap<StreamId, CutStream> {
-    let names = manifest.streams.iter().map(|(id, stream)| (StreamId(*id), stream.name.as_str()));
-    let mut first_gaps = BTreeMap::new();
-    for gap in manifest.record_gaps() {
-        first_gaps.entry(StreamId(gap.stream)).or_insert(Version(gap.after));
+/// The streams as far as a version after `previous` and through `backup` depends on them.
+fn histories<'a>(
+    previous: &Manifest,
+    backup: &'a Manifest,
+) -> BTreeMap<StreamId, StreamHistory<'a>> {
+    let trim = |manifest: &Manifest, through, first_offset| internal::Trim {
+        through: Version(through),
+        first_offset: Offset(first_offset),
+        noted_at: Version(manifest.version),
+    };
+    let mut histories = BTreeMap::new();
+    for (id, stream) in &backup.streams {
+        let earlier = previous
+            .streams
+            .get(id)
+            .map(|known| trim(previous, known.trimmed_through, known.first_offset));
+        let history = StreamHistory {
+            name: &stream.name,
+            may_exist: true,
+            end: Position {
+                version: Version(stream.last_version),
+                offset: Offset(stream.next_offset),
+                bytes: 0,
+            },
+            trims: vec![trim(backup, stream.trimmed_through, stream.first_offset)],
+            removed: earlier.unwrap_or_default(),
+            gaps: Vec::new(),
+        };
+        histories.insert(StreamId(*id), history);
     }
-    let gap_before =
-        |stream, version| first_gaps.get(&stream).copied().filter(|after| *after < version);
-    let cut = |(stream, through): (StreamId, _)| {
-        (stream, CutStream { name: manifest.stream_name(stream.0).to_owned(), through })
-    };
-    early_ends(&names.collect(), version, gap_before).into_iter().map(cut).collect()
+    for gap in &backup.gaps {
+        if let Some(history) = histories.get_mut(&StreamId(gap.stream)) {
+            history.gaps.push((Version(gap.after), trim(backup, gap.through, gap.end_offset)));
+            history.end.version = history.end.version.max(Version(gap.through));
+        }
+    }
+    histories
 }
 
-fn gap_error(manifest: &Manifest, version: Version) -> Error {
-    let gaps = manifest.record_gaps().filter(|gap| gap.after < version.0);
-    let names = BTreeSet::from_iter(gaps.map(|gap| manifest.stream_name(gap.stream)));
-    let listed = list_names(names.into_iter());
-    let earlier = match manifest.complete_through() {
-        Version::ZERO => String::new(),
-        earlier => format!("{earlier} or "),
-    };
-    ErrorKind::Gap.with(format!(
-        "cannot restore {version}: records of {listed} were trimmed before backup {} copied them. \
-        Restore {earlier}v{}, or add --accept-loss",
-        manifest.number, manifest.version
-    ))
+fn trims_of(plan: &Plan) -> BTreeMap<StreamId, Trim> {
+    let trimmed = plan.streams.iter().filter(|(_, extent)| extent.trim.through > Version::ZERO);
+    let trims = trimmed.map(|(stream, extent)| {
+        let internal::Trim { through, first_offset, .. } = extent.trim;
+        let last_trimmed = if first_offset == Offset::ZERO { Version::ZERO } else { through };
+        (*stream, Trim { through, first_offset, last_trimmed })
+    });
+    trims.collect()
 }

@@ -1,18 +1,22 @@
 //! Repeats read-only requests to the cluster across failovers, within a timeout.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use archive::internal::CaptureError;
-use client::Client;
+use client::handle::SessionHandle;
 use common::Code;
+use futures_util::future::{Either, select};
 
-use crate::{Error, Result};
+use crate::{Error, Result, Target};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Source<'a> {
-    pub(crate) client: &'a Client,
-    timeout: Duration,
+    pub(crate) session: &'a SessionHandle,
+    /// For its clock.
+    pub(crate) target: &'a Target,
+    pub(crate) timeout: Duration,
 }
 
 /// Awaits a request until it succeeds, fails for good or times out. With an async closure in its place, the
@@ -24,7 +28,7 @@ macro_rules! retry {
                 loop {
                     match $request.await {
                         Ok(response) => return Ok(response),
-                        Err(error) => $crate::source::pause_after(error.into()).await?,
+                        Err(error) => $source.pause_after(error.into()).await?,
                     }
                 }
             })
@@ -33,29 +37,28 @@ macro_rules! retry {
 }
 pub(crate) use retry;
 
-impl<'a> Source<'a> {
-    pub(crate) const fn new(client: &'a Client, timeout: Duration) -> Self {
-        Self { client, timeout }
-    }
-
+impl Source<'_> {
     /// Fails if the cluster takes longer than the timeout.
     pub(crate) async fn wait<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
-        tokio::time::timeout(self.timeout, response).await.unwrap_or_else(|_| {
-            let seconds = self.timeout.as_secs();
-            let what = format!("the cluster did not respond within --timeout-seconds ({seconds})");
-            Err(client::Error::new(Code::TimedOut, what).into())
-        })
-    }
-}
-
-/// Fails unless the request may be repeated.
-pub(crate) async fn pause_after(error: CaptureError) -> Result<()> {
-    match error {
-        CaptureError::Cluster(error) if error.is_retryable() => {
-            tokio::time::sleep(RETRY_PAUSE).await
+        if let Either::Left((result, _)) =
+            select(pin!(response), self.target.sleep(self.timeout)).await
+        {
+            return result;
         }
-        CaptureError::Cluster(error) => return Err(error.into()),
-        CaptureError::Diverged(what) => return Err(Error::diverged(what)),
+        let seconds = self.timeout.as_secs();
+        let what = format!("the cluster did not respond within --timeout-seconds ({seconds})");
+        Err(client::Error::new(Code::TimedOut, what).into())
     }
-    Ok(())
+
+    /// Fails unless the request may be repeated.
+    pub(crate) async fn pause_after(&self, error: CaptureError) -> Result<()> {
+        match error {
+            CaptureError::Cluster(error) if error.is_retryable() => {
+                self.target.sleep(RETRY_PAUSE).await
+            }
+            CaptureError::Cluster(error) => return Err(error.into()),
+            CaptureError::Diverged(what) => return Err(Error::diverged(what)),
+        }
+        Ok(())
+    }
 }

@@ -2,34 +2,32 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use common::Version;
-use object_store::PutPayload;
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::manifest::{LATEST_FORMAT, Object};
 use crate::object::Encoder;
-use crate::{Batch, Manifest, Result, Store};
+use crate::shell::Task;
+use crate::{Batch, Manifest, Result, Target};
 
-/// An object ends with the version that reaches this size.
-const OBJECT_BYTES: usize = 8 << 20;
-/// Pulling pauses while uploads hold more than this.
-const IN_FLIGHT_BYTES_MAX: usize = 40 << 20;
+/// Pulling pauses while uploads hold more than this many objects of the usual size.
+const IN_FLIGHT_OBJECTS_MAX: usize = 5;
 
 /// Progress is stored whenever the data has grown by this part, within these bounds.
 const PROGRESS_DIVISOR: u64 = 8;
-const PROGRESS_BYTES_MIN: u64 = 16 << 20;
+const PROGRESS_OBJECTS_MIN: u64 = 2;
 const PROGRESS_BYTES_MAX: u64 = 1 << 30;
 /// It lists all streams and objects, so at least this many times its size is uploaded in between.
 const PROGRESS_SIZE_FACTOR: u64 = 32;
 pub(crate) const PROGRESS: &str = "progress.json";
 
 pub(crate) struct Uploader {
-    store: Store,
+    target: Target,
     /// Names the objects, and collects those that are durable.
     uploaded: Manifest,
     filling: Option<Encoder>,
     /// With their sizes, oldest first.
-    in_flight: VecDeque<(usize, JoinHandle<Result<Object>>)>,
+    in_flight: VecDeque<(usize, Task<Result<Object>>)>,
     /// Of the objects that this attempt has begun to upload.
     bytes: u64,
     progress_due_bytes: u64,
@@ -40,16 +38,16 @@ pub(crate) struct Uploader {
 }
 
 impl Uploader {
-    pub(crate) fn new(store: &Store, manifest: &Manifest) -> Self {
+    pub(crate) fn new(target: &Target, manifest: &Manifest) -> Self {
         let Manifest { number, attempt, replaces, objects, .. } = manifest.clone();
         let uploaded = Manifest { number, attempt, replaces, objects, ..Manifest::default() };
         Self {
-            store: store.clone(),
+            target: target.clone(),
             uploaded,
             filling: None,
             in_flight: VecDeque::new(),
             bytes: 0,
-            progress_due_bytes: PROGRESS_BYTES_MIN,
+            progress_due_bytes: PROGRESS_OBJECTS_MIN * target.object_bytes() as u64,
             progress: None,
             has_stored_progress: false,
         }
@@ -58,9 +56,9 @@ impl Uploader {
     pub(crate) async fn push(&mut self, batch: Batch) -> Result<()> {
         let filling = self.filling.get_or_insert_with(|| Encoder::new(batch.version));
         filling.push(batch);
-        if filling.bytes() >= OBJECT_BYTES {
+        if filling.bytes() >= self.target.object_bytes() {
             self.start_upload();
-            self.wait_until_at_most(IN_FLIGHT_BYTES_MAX).await?;
+            self.wait_until_at_most(IN_FLIGHT_OBJECTS_MAX).await?;
         }
         Ok(())
     }
@@ -77,7 +75,7 @@ impl Uploader {
                 Manifest { format: LATEST_FORMAT, position: Some(position.0), ..manifest.clone() };
             self.progress = Some((self.uploaded.objects.len() + self.in_flight.len(), progress));
         }
-        self.wait_until_at_most(IN_FLIGHT_BYTES_MAX).await
+        self.wait_until_at_most(IN_FLIGHT_OBJECTS_MAX).await
     }
 
     /// Returns the objects once all are durable.
@@ -90,21 +88,21 @@ impl Uploader {
     /// Waits for the uploads of a failed backup, so that none appears after its objects are deleted.
     pub(crate) async fn abandon(&mut self) {
         for (_, upload) in self.in_flight.drain(..) {
-            let _ = upload.await;
+            let _ = upload.join().await;
         }
     }
 
     fn start_upload(&mut self) {
         let Some(encoder) = self.filling.take() else { return };
         let name = self.uploaded.object_name(self.uploaded.objects.len() + self.in_flight.len());
-        let (store, bytes, first_version) =
-            (self.store.clone(), encoder.bytes(), encoder.first_version.0);
-        let upload = tokio::spawn(async move {
+        let (target, bytes, first_version) =
+            (self.target.clone(), encoder.bytes(), encoder.first_version.0);
+        let upload = self.target.start(async move {
             let payload = encoder.finish();
             let shared = payload.clone();
-            let crc32c = spawn_blocking(move || checksum(&shared));
-            store.write(&name, payload).await?;
-            let crc32c = crc32c.await.expect("a checksum does not panic");
+            let crc32c = target.compute(move || checksum(&shared));
+            target.write(&name, payload).await?;
+            let crc32c = crc32c.join().await;
             Ok(Object { bytes: bytes as u64, crc32c, first_version, attempt: None })
         });
         self.bytes += bytes as u64;
@@ -112,13 +110,14 @@ impl Uploader {
     }
 
     /// Also collects the uploads that have ended.
-    async fn wait_until_at_most(&mut self, bytes_max: usize) -> Result<()> {
+    async fn wait_until_at_most(&mut self, object_count: usize) -> Result<()> {
+        let bytes_max = object_count * self.target.object_bytes();
         loop {
             self.store_progress().await?;
             let is_full = self.in_flight.iter().map(|(bytes, _)| bytes).sum::<usize>() > bytes_max;
             let next = self.in_flight.pop_front_if(|(_, upload)| is_full || upload.is_finished());
             let Some((_, upload)) = next else { return Ok(()) };
-            self.uploaded.objects.push(upload.await.expect("an upload does not panic")?);
+            self.uploaded.objects.push(upload.join().await?);
         }
     }
 
@@ -129,14 +128,15 @@ impl Uploader {
             return Ok(());
         };
         let encoded = Manifest { objects: objects.clone(), ..progress }.encode();
-        let step = (self.bytes / PROGRESS_DIVISOR).clamp(PROGRESS_BYTES_MIN, PROGRESS_BYTES_MAX);
+        let step_min = PROGRESS_OBJECTS_MIN * self.target.object_bytes() as u64;
+        let step = (self.bytes / PROGRESS_DIVISOR).clamp(step_min, PROGRESS_BYTES_MAX);
         self.progress_due_bytes =
             self.bytes + step.max(PROGRESS_SIZE_FACTOR * encoded.len() as u64);
         self.has_stored_progress = true;
-        self.store.write(&format!("{}/{PROGRESS}", self.uploaded.folder()), encoded.into()).await
+        self.target.write(&format!("{}/{PROGRESS}", self.uploaded.folder()), vec![encoded]).await
     }
 }
 
-fn checksum(payload: &PutPayload) -> u32 {
+fn checksum(payload: &[Bytes]) -> u32 {
     payload.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part))
 }

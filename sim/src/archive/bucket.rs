@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use archive::{Bucket, ErrorKind, Result};
+use backup::internal::Creation;
 use bytes::Bytes;
 use common::{NodeId, Prng, Version};
 use futures_channel::oneshot;
@@ -101,17 +102,22 @@ impl Server {
         self.objects.insert(name.to_owned(), bytes.into());
     }
 
-    /// Damages any one data object or page of a location.
-    pub(super) fn damage_any(&mut self, location: &str) {
-        let prefix = format!("{location}/archive/objects/");
-        let names = Vec::from_iter(self.objects.keys().filter(|name| name.starts_with(&prefix)));
-        let name = (*self.prng.pick(&names)).clone();
-        self.damage(&name);
+    /// Damages one of the objects whose names have a prefix, if there are any.
+    pub(super) fn damage_any(&mut self, prefix: &str) {
+        let names = Vec::from_iter(self.objects.keys().filter(|name| name.starts_with(prefix)));
+        if !names.is_empty() {
+            let name = (*self.prng.pick(&names)).clone();
+            self.damage(&name);
+        }
     }
 
     /// Copies a folder of the cluster's archive to another location.
     pub(super) fn copy(&mut self, folder: &str, location: &str) {
-        let prefix = format!("{LOCATION}/{folder}");
+        self.copy_from(LOCATION, folder, location);
+    }
+
+    pub(super) fn copy_from(&mut self, source: &str, folder: &str, location: &str) {
+        let prefix = format!("{source}/{folder}");
         let copy = |(name, bytes): (&String, &Bytes)| {
             Some((format!("{location}/{folder}{}", name.strip_prefix(&prefix)?), bytes.clone()))
         };
@@ -154,6 +160,38 @@ impl Server {
 }
 
 impl Connection {
+    pub(super) fn replace(&self, name: &str, bytes: Bytes) -> LocalBoxFuture<'static, Result<()>> {
+        let name = self.full_name(name);
+        self.request(move |server| drop(server.objects.insert(name, bytes)))
+    }
+
+    pub(super) fn create_new(
+        &self,
+        name: &str,
+        bytes: Bytes,
+    ) -> LocalBoxFuture<'static, Result<Creation>> {
+        let name = self.full_name(name);
+        self.request(move |server| {
+            let exists = server.objects.contains_key(&name);
+            server.objects.entry(name).or_insert(bytes);
+            if exists { Creation::Exists } else { Creation::Created }
+        })
+    }
+
+    /// Of all objects below a folder.
+    pub(super) fn sizes(
+        &self,
+        folder: String,
+    ) -> LocalBoxFuture<'static, Result<BTreeMap<String, u64>>> {
+        let prefix = self.full_name(&folder) + "/";
+        self.request(move |server| {
+            let size = |(name, bytes): (&String, &Bytes)| {
+                Some((format!("{folder}/{}", name.strip_prefix(&prefix)?), bytes.len() as u64))
+            };
+            server.objects.range(prefix.clone()..).map_while(size).collect()
+        })
+    }
+
     fn request<T: 'static>(
         &self,
         apply: impl FnOnce(&mut Server) -> T + 'static,

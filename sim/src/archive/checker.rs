@@ -10,7 +10,7 @@ use client::handle::SessionHandle;
 use client::{Error, PullFrom, Pulled};
 use common::archive::{ArchivedBlock, Read, Request, Response};
 use common::message::{Place, StreamState};
-use common::{Code, Offset, StreamId, Version, WallTime};
+use common::{Offset, StreamId, Version, WallTime};
 use futures_util::future::try_join_all;
 
 use super::bucket::LOCATION;
@@ -34,12 +34,12 @@ impl Checker {
     pub(super) async fn run(self) {
         while !self.archive.is_due.get() {
             self.executor.pause(PAUSE_MAX).await;
-            self.sample().await.unwrap_or_else(|error| self.judge(&error));
+            self.sample().await.unwrap_or_else(|error| self.archive.judge_pull(&error));
         }
         let (version, states) = loop {
             match self.pull_all().await {
                 Ok(all) => break all,
-                Err(error) => self.judge(&error),
+                Err(error) => self.archive.judge_pull(&error),
             }
             self.executor.pause(PAUSE_MAX).await;
         };
@@ -48,13 +48,21 @@ impl Checker {
         let mut failure_count = 0;
         while let Err(error) = self.check_archive(version, &states).await {
             self.archive.judge(&error);
-            failure_count += 1;
-            if failure_count > LAST_CHECK_FAILURES_MAX {
-                self.archive.fail("archive.unreadable", error.to_string());
-            }
-            self.executor.pause(PAUSE_MAX).await;
+            self.pause_after_failure(&mut failure_count, &error).await;
+        }
+        while let Err(error) = self.check_backups().await {
+            self.archive.judge_backup(&error);
+            self.pause_after_failure(&mut failure_count, &error).await;
         }
         self.archive.is_checked.set(true);
+    }
+
+    async fn pause_after_failure(&self, count: &mut u32, error: &impl ToString) {
+        *count += 1;
+        if *count > LAST_CHECK_FAILURES_MAX {
+            self.archive.fail("archive.unreadable", error.to_string());
+        }
+        self.executor.pause(PAUSE_MAX).await;
     }
 
     /// Seeks a random place of a stream, and pulls one response of some streams from there.
@@ -271,14 +279,6 @@ impl Checker {
         let floor = self.session.retention(stream).await?.floor;
         self.claim("I24.purged", stream, Fact::Reaches(floor, first_offset));
         Ok(())
-    }
-
-    fn judge(&self, error: &Error) {
-        let is_rot = error.code() == Code::Corrupt && self.archive.may_rot;
-        let is_passing = [Code::Trimmed, Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas];
-        if !error.is_retryable() && !is_passing.contains(&error.code()) && !is_rot {
-            self.archive.fail("archive.pull", error.to_string());
-        }
     }
 
     pub(super) fn claim(&self, rule: &'static str, stream: StreamId, fact: Fact) {

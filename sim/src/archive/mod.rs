@@ -6,6 +6,8 @@
 //!                  ^----------------------------'    reads and restores the archive itself
 //! ```
 
+mod backup_shell;
+mod backups;
 mod bucket;
 mod checker;
 mod claims;
@@ -23,8 +25,9 @@ use archive::internal::{Home, Location, Member, Upkeep};
 use archive::{Archiver, Bucket, ErrorKind, Reader, Runtime, Settings};
 use client::handle::SessionHandle;
 use common::archive::Eviction;
-use common::{InjectedBugs, Knobs, NodeId, Prng, WallTime};
+use common::{Code, InjectedBugs, Knobs, NodeId, Prng, Version, WallTime};
 
+use self::backups::Backups;
 use self::bucket::{Connection, LOCATION, Server};
 pub(crate) use self::claims::Claim;
 use self::mistakes::Mistakes;
@@ -49,6 +52,9 @@ pub(crate) struct Archive {
     may_rot: bool,
     page_entries_max: usize,
     pub(crate) mistakes: Mistakes,
+    backups: Option<Backups>,
+    /// The newest acknowledged commit, according to the oracles.
+    pub(crate) acknowledged: Cell<Version>,
     /// The last report of each live node, and the checker's at the end.
     members: RefCell<BTreeMap<NodeId, Member>>,
     /// Whether each archiver takes itself to be on duty.
@@ -82,6 +88,8 @@ impl Archive {
             may_rot,
             page_entries_max: *prng.pick(&[3, 8, 64]),
             mistakes: Mistakes::draw(prng),
+            backups: Backups::draw(prng),
+            acknowledged: Cell::default(),
             members: RefCell::default(),
             duties,
             is_due,
@@ -102,6 +110,11 @@ impl Archive {
         let (mut tasks, session) = Tasks::new(rng);
         let executor = tasks.executor.clone();
         if let Some(index) = index {
+            executor.spawn(Box::pin(self.clone().run_backups(
+                node,
+                session.clone(),
+                executor.clone(),
+            )));
             tasks.executor.spawn(Box::pin(self.archive(index, session, executor)));
         } else if node == CLONE {
             self.start_clone(&mut tasks, session);
@@ -163,7 +176,11 @@ impl Archive {
     }
 
     fn bucket(&self, node: NodeId, location: &str) -> Rc<dyn Bucket> {
-        Rc::new(Connection { server: self.server.clone(), node, location: location.to_owned() })
+        Rc::new(self.connection(node, location))
+    }
+
+    fn connection(&self, node: NodeId, location: &str) -> Connection {
+        Connection { server: self.server.clone(), node, location: location.to_owned() }
     }
 
     fn reader(&self, node: NodeId, location: &str, cache_bytes: u64) -> Reader {
@@ -179,6 +196,14 @@ impl Archive {
             _ => "I22.unreadable",
         };
         self.fail(rule, error.to_string());
+    }
+
+    fn judge_pull(&self, error: &client::Error) {
+        let is_rot = error.code() == Code::Corrupt && self.may_rot;
+        let is_passing = [Code::Trimmed, Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas];
+        if !error.is_retryable() && !is_passing.contains(&error.code()) && !is_rot {
+            self.fail("archive.pull", error.to_string());
+        }
     }
 
     fn fail(&self, rule: &'static str, detail: String) {

@@ -1,17 +1,18 @@
 //! The checker's restores: from the archive, from a lagging copy, and from a copy with a lost object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use archive::internal::Shortfall;
-use archive::{ErrorKind, Hold, Reader, Restore, RestoreOptions, RestoredTrim};
-use common::{StreamId, Version};
+use archive::{ErrorKind, Hold, Reader, Restore, RestoreOptions};
+use common::archive::ArchivedBlock;
+use common::{Offset, StreamId, Version};
 
 use super::CHECKER;
 use super::checker::{CACHE_BYTES, Checker, PAUSE_MAX, entry_of};
 use super::claims::{Blocks, Fact};
 use super::mistakes::LAGGING_COPY;
 
-const EARLIER_COUNT: u64 = 2;
+pub(super) const EARLIER_COUNT: u64 = 2;
 const DAMAGED_COPY: &str = "damaged";
 
 /// What a restore may lack.
@@ -20,6 +21,17 @@ pub(super) enum Loss {
     None,
     Trims,
     Objects,
+}
+
+/// The result of a restore from any source.
+#[derive(Default)]
+pub(super) struct Restored {
+    pub(super) version: Version,
+    pub(super) streams: BTreeMap<StreamId, Blocks>,
+    pub(super) trims: BTreeMap<StreamId, (Version, Offset)>,
+    pub(super) lost: BTreeSet<StreamId>,
+    /// The streams whose blocks have stayed in the bucket.
+    pub(super) evicted: BTreeSet<StreamId>,
 }
 
 impl Checker {
@@ -56,7 +68,7 @@ impl Checker {
             }
         }
         self.archive.server.borrow_mut().copy("archive/", DAMAGED_COPY);
-        self.archive.server.borrow_mut().damage_any(DAMAGED_COPY);
+        self.archive.server.borrow_mut().damage_any(&format!("{DAMAGED_COPY}/archive/objects/"));
         let copy = self.archive.reader(CHECKER, DAMAGED_COPY, CACHE_BYTES);
         self.hold_and_restore(&copy, None, Loss::Objects).await.map(drop)
     }
@@ -90,48 +102,23 @@ impl Checker {
         let mut restore = Restore::open(hold, self.executor.clone(), options).await?;
         // The archiver may replace objects meanwhile.
         self.executor.pause(PAUSE_MAX * 5).await;
-        let (version, mut streams) = (restore.version, BTreeMap::<StreamId, Blocks>::new());
-        while let Some(blocks) = restore.next().await? {
-            self.archive.read_count.update(|count| count + u64::from(!blocks.is_empty()));
-            for block in blocks.iter().filter(|block| block.version <= version) {
-                streams.entry(block.entry.stream).or_default().extend([entry_of(block)]);
-            }
-        }
-        let trims = BTreeMap::from_iter(restore.trims().map(|trim| (trim.stream, trim)));
-        let start = |stream| trims.get(&stream).map_or(Version::ZERO, |trim| trim.through);
-        // A trim beyond the version, or beyond an early end, is lowered to it.
-        let is_exact = |trim: &&RestoredTrim| {
-            trim.through < version
-                && !(loss == Loss::Trims && restore.lost.contains_key(&trim.stream))
+        let version = restore.version;
+        let trims = BTreeMap::from_iter(
+            restore.trims().map(|trim| (trim.stream, (trim.through, trim.first_offset))),
+        );
+        let mut restored = Restored {
+            version,
+            streams: BTreeMap::new(),
+            trims: trims.clone(),
+            lost: restore.lost.keys().copied().collect(),
+            evicted: restore.evictions().iter().map(|eviction| eviction.stream).collect(),
         };
-        for trim in trims.values().filter(|trim| !trim.stream.is_system()).filter(is_exact) {
-            self.claim(
-                "archive.restored",
-                trim.stream,
-                Fact::Position(trim.through, trim.first_offset),
-            );
+        while let Some(blocks) = restore.next().await? {
+            self.note_restored(&mut restored, &blocks);
         }
-        // A stream that is not listed as lost must be whole, also if no block of it came.
+        self.claim_restored("archive.restored", restored, loss).await?;
+        let start = |stream| trims.get(&stream).map_or(Version::ZERO, |(through, _)| *through);
         let is_lost = |stream: &StreamId| restore.lost.contains_key(stream);
-        if loss == Loss::Objects {
-            let all = self
-                .session
-                .catalog(|catalog| Vec::from_iter(catalog.iter().map(|(_, id)| id)))
-                .await?;
-            for stream in
-                all.into_iter().filter(|stream| !is_lost(stream) && !is_lost(&StreamId::CATALOG))
-            {
-                streams.entry(stream).or_default();
-            }
-        }
-        // The catalog and the retention stream get new offsets after a lost record.
-        streams
-            .retain(|stream, _| !(stream.is_system() && is_lost(stream) && loss == Loss::Objects));
-        for (stream, blocks) in streams {
-            let end =
-                blocks.keys().next_back().copied().filter(|_| is_lost(&stream)).unwrap_or(version);
-            self.claim("archive.restored", stream, Fact::Blocks(start(stream), end, blocks));
-        }
         let new = self.archive.reader(CHECKER, &location, CACHE_BYTES);
         restore.create_archive().await?;
         for eviction in restore.evictions() {
@@ -159,5 +146,45 @@ impl Checker {
             self.archive.count("archive.restored_after_fallback");
         }
         Ok(version)
+    }
+
+    pub(super) fn note_restored(&self, restored: &mut Restored, blocks: &[ArchivedBlock]) {
+        self.archive.read_count.update(|count| count + u64::from(!blocks.is_empty()));
+        for block in blocks.iter().filter(|block| block.version <= restored.version) {
+            restored.streams.entry(block.entry.stream).or_default().extend([entry_of(block)]);
+        }
+    }
+
+    pub(super) async fn claim_restored(
+        &self,
+        rule: &'static str,
+        restored: Restored,
+        loss: Loss,
+    ) -> Result<(), client::Error> {
+        let Restored { version, mut streams, trims, lost, evicted } = restored;
+        for (&stream, &(through, first_offset)) in trims.iter().filter(|(id, _)| !id.is_system()) {
+            // A trim beyond the version, or beyond an early end, is lowered to it.
+            if through < version && !(loss == Loss::Trims && lost.contains(&stream)) {
+                self.claim(rule, stream, Fact::Position(through, first_offset));
+            }
+        }
+        // A stream that is not listed as lost must be whole, also if no block of it came.
+        if !lost.contains(&StreamId::CATALOG) {
+            let all = self
+                .session
+                .catalog(|catalog| Vec::from_iter(catalog.iter().map(|(_, id)| id)))
+                .await?;
+            for stream in all.into_iter().filter(|id| !lost.contains(id) && !evicted.contains(id)) {
+                streams.entry(stream).or_default();
+            }
+        }
+        // The catalog and the retention stream get new offsets after a lost record.
+        streams.retain(|id, _| !(id.is_system() && lost.contains(id) && loss == Loss::Objects));
+        for (stream, blocks) in streams {
+            let start = trims.get(&stream).map_or(Version::ZERO, |(through, _)| *through);
+            let end = blocks.keys().next_back().copied().filter(|_| lost.contains(&stream));
+            self.claim(rule, stream, Fact::Blocks(start, end.unwrap_or(version), blocks));
+        }
+        Ok(())
     }
 }

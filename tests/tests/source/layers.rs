@@ -31,6 +31,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "sim",
         &[
             "archive",
+            "backup",
             "common",
             "node",
             "client",

@@ -27,11 +27,14 @@ pub(crate) fn decode<T: Codec>(mut bytes: &[u8], checksum: u32) -> Option<T> {
 
 /// Declares a structure whose stored form is its fields.
 macro_rules! stored {
-    ($(#[$meta:meta])* struct $name:ident { $($(#[$doc:meta])* $field:ident: $type:ty,)* }) => {
+    ($(#[$meta:meta])* struct $($rest:tt)*) => {
+        stored! { $(#[$meta])* pub(crate) struct $($rest)* }
+    };
+    ($(#[$meta:meta])* $vis:vis struct $name:ident { $($(#[$doc:meta])* $field:ident: $type:ty,)* }) => {
         $(#[$meta])*
         #[derive(Clone, PartialEq, Eq, Debug, Default)]
-        pub(crate) struct $name {
-            $($(#[$doc])* pub(crate) $field: $type,)*
+        $vis struct $name {
+            $($(#[$doc])* $vis $field: $type,)*
         }
 
         impl $crate::format::Codec for $name {

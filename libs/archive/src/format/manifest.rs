@@ -150,9 +150,10 @@ stored! {
 stored! {
     /// A place between two blocks of a stream.
     #[derive(Copy)]
-    struct Position {
+    pub struct Position {
         /// The version of the block before it.
         version: Version,
+        /// The offset after that block.
         offset: Offset,
         /// The size of all blocks that were ever archived before it.
         bytes: u64,
@@ -160,10 +161,12 @@ stored! {
 }
 
 stored! {
+    /// A trim of a stream, as a capture has seen it.
     #[derive(Copy)]
-    struct Trim {
+    pub struct Trim {
         /// Inclusive.
         through: Version,
+        /// The first offset that is left.
         first_offset: Offset,
         /// What allowed the trim, such as a snapshot or a cursor's move, is committed at or below this
         /// version.

@@ -43,7 +43,7 @@ pub(crate) async fn newest_readable(reader: &Reader) -> Result<Option<Manifest>>
     let mut first_error = None;
     for number in (1..=reader.newest_number().await?).rev().take(FALLBACKS_MAX) {
         match reader.listed_manifest(number).await {
-            Err(error) if is_lost(&error) => first_error = first_error.or(Some(error)),
+            Err(error) if error.is_lost() => first_error = first_error.or(Some(error)),
             read => return read.map(Some),
         }
     }
@@ -60,7 +60,7 @@ pub(super) async fn choose(reader: &Reader, options: &RestoreOptions) -> Result<
     let mut incomplete = None;
     for number in (1..=last_number).rev().take(FALLBACKS_MAX) {
         let snapshot = match load(reader, number, options.version).await {
-            Err(error) if is_lost(&error) => {
+            Err(error) if error.is_lost() => {
                 fallback.get_or_insert(error);
                 continue;
             }
@@ -131,8 +131,4 @@ async fn first_lacking(reader: &Reader, manifest: &Manifest) -> Result<Option<Na
         .iter()
         .copied()
         .find(|name| !known.contains(name) && !known.contains(&name.other_copy())))
-}
-
-const fn is_lost(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Missing | ErrorKind::Damaged)
 }

@@ -1,12 +1,10 @@
-//! Chooses the blocks, trims and evictions of a log that is restored from an archive.
+//! An archive as the source of a restore.
 //!
 //! With a new archive, only the pinned streams are downloaded. That archive lists the old one's objects, and
 //! its archiver copies them while the restored node serves.
 
-mod catalog;
 mod choose;
-mod early_ends;
-mod plan;
+mod prepare;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,20 +13,16 @@ use common::archive::{ArchivedBlock, Eviction};
 use common::catalog::Fork;
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
-use self::catalog::RestoredCatalog;
 pub(crate) use self::choose::newest_readable;
 pub use self::choose::restorable_version;
 use self::choose::{Chosen, choose};
-pub use self::early_ends::{early_ends, list_names};
-use self::plan::{Plan, is_renumbered, ranges_of};
+use self::prepare::{prepare, ranges_of};
 use crate::admin::{check_empty, create_successor, empty_location};
 use crate::format::manifest::{History, Manifest, StreamRow, Trim};
+use crate::plan::{EPOCH_MARGIN, ForkPoint, Selection};
 use crate::read::Ranges;
 use crate::snapshot::Snapshot;
 use crate::{Bucket, Error, ErrorKind, Hold, Reader, Result, Runtime};
-
-/// Epochs that the lost cluster may have used after its last manifest.
-pub const EPOCH_MARGIN: u64 = 1000;
 
 /// What to restore.
 #[derive(Clone, Default)]
@@ -79,11 +73,12 @@ pub struct Restore {
     new_archive: Option<Reader>,
     /// The blocks through this version were returned.
     position: Version,
-    next_offsets: BTreeMap<StreamId, Offset>,
+    selection: Selection,
     downloaded: Ranges,
     /// The blocks after the end of each stream that ends early.
     abandoned: Ranges,
-    fork: Option<Vec<ArchivedBlock>>,
+    /// Until its blocks are returned.
+    fork: Option<ForkPoint>,
 }
 
 /// How a restore falls short of the archive.
@@ -118,7 +113,7 @@ impl Restore {
             check_empty(new).await?;
         }
         let Chosen { snapshot: old, version, newest, fallback } = choose(reader, &options).await?;
-        let (plan, catalog, damage) = plan(reader, &old, version, &options).await?;
+        let (plan, damage) = prepare(reader, &old, version, &options).await?;
         let now = runtime.wall().max(newest.time);
         // A restored cluster has versions above its fork before it archives any.
         let used = newest.version.max(newest.history.fork);
@@ -128,45 +123,51 @@ impl Restore {
             version,
             epoch: newest.epoch.plus(EPOCH_MARGIN),
             next_stream: newest.next_stream,
-            origins: old.manifest.origins,
+            origins: old.manifest.origins.clone(),
             ..Manifest::first(hold.archive, now)
         };
-        let mut snapshot = Snapshot { manifest, index: old.index, ..Snapshot::default() };
-        for row in plan.rows.into_values() {
-            snapshot.streams.insert(StreamRow { staged: row.trim, removed: row.trim, ..row });
+        let mut snapshot = Snapshot { manifest, index: old.index.clone(), ..Snapshot::default() };
+        for (&stream, extent) in &plan.streams {
+            let trim = extent.trim;
+            let end = extent.end.expect("all ends were looked up");
+            let is_pinned = old.stream(stream).is_pinned;
+            snapshot.streams.insert(StreamRow {
+                stream,
+                is_pinned,
+                end,
+                trim,
+                staged: trim,
+                removed: trim,
+                ..StreamRow::default()
+            });
         }
-        let end = |stream| snapshot.stream(stream).end.offset;
-        let shifted_at = (!options.reuse_kafka_offsets).then_some(now);
-        let fork = Fork::new(version, fork).with_offsets(&catalog.catalog, end, shifted_at);
-        let fork = fork.blocks(
-            catalog.catalog.clone(),
-            newest.next_stream,
-            end(StreamId::CATALOG),
-            catalog.commit_time,
-        );
-        let downloaded =
-            snapshot.streams.iter().filter(|row| row.is_pinned || new_archive.is_none());
-        let names = catalog.catalog.all_streams();
+        let is_downloaded = |stream| new_archive.is_none() || snapshot.stream(stream).is_pinned;
+        let losses = || plan.losses.iter();
         Ok(Self {
             version,
             archived: newest.version,
             epoch: snapshot.manifest.epoch,
             served_at: now,
-            lost: plan.losses.keys().map(|stream| (*stream, names[stream].to_owned())).collect(),
-            shortfall: Shortfall { fallback, damage, losses: plan.losses },
+            lost: losses().map(|(stream, loss)| (*stream, loss.name.clone())).collect(),
+            shortfall: Shortfall {
+                fallback,
+                damage,
+                losses: losses().map(|(stream, loss)| (*stream, loss.detail.clone())).collect(),
+            },
             reader: reader.clone(),
             runtime,
-            downloaded: ranges_of(downloaded.clone()),
-            next_offsets: downloaded.map(|row| (row.stream, row.trim.first_offset)).collect(),
-            abandoned: plan
-                .early_ends
-                .into_iter()
-                .map(|(stream, end)| (stream, end, version))
-                .collect(),
+            downloaded: ranges_of(&plan, is_downloaded),
+            abandoned: plan.early_ends().map(|(stream, end)| (stream, end, version)).collect(),
+            selection: Selection::new(&plan, is_downloaded),
             snapshot,
             new_archive,
             position: Version::ZERO,
-            fork: Some(catalog.blocks_after(fork)),
+            fork: Some(ForkPoint {
+                version: fork,
+                next_stream: newest.next_stream,
+                served_at: now,
+                kafka_shifted_at: (!options.reuse_kafka_offsets).then_some(now),
+            }),
         })
     }
 
@@ -175,32 +176,15 @@ impl Restore {
         let Some(mut scanned) =
             self.reader.scan(&self.snapshot, &self.downloaded, &mut self.position).await?
         else {
-            let mut ends = self.next_offsets.iter();
-            return match ends
-                .find(|(stream, end)| **end != self.snapshot.stream(**stream).end.offset)
-            {
-                Some((stream, end)) => Err(Error::missing(format!("{end} of {stream}"))),
-                None => Ok(self.fork.take()),
-            };
+            let blocks = self.fork.map(|fork| self.selection.finish(fork));
+            let blocks = blocks.transpose().map_err(|what| ErrorKind::Missing.with(what))?;
+            self.fork = None;
+            return Ok(blocks);
         };
         scanned.damage.retain(|error| !self.shortfall.damage.contains(error));
         let mut blocks = Vec::from_iter(scanned.whole()?.into_iter().map(|(_, block)| block));
         blocks.sort_by_key(|block| (block.version, block.entry.stream));
-        for block in &mut blocks {
-            let stream = block.entry.stream;
-            let expected = self.next_offsets[&stream];
-            if is_renumbered(stream) && !self.shortfall.damage.is_empty() {
-                block.entry.base_offset = expected;
-            }
-            if block.entry.base_offset != expected {
-                return Err(Error::missing(format!(
-                    "the block of {stream} before {}",
-                    block.version
-                )));
-            }
-            self.next_offsets.insert(stream, block.end_offset());
-        }
-        Ok(Some(blocks))
+        self.selection.select(blocks).map(Some).map_err(|what| ErrorKind::Missing.with(what))
     }
 
     /// The trims of the restored log.
@@ -238,7 +222,7 @@ impl Restore {
     pub fn evictions(&self) -> Vec<Eviction> {
         let Snapshot { streams, index, .. } = &self.snapshot;
         let commit_time = index.summary().scope.times.last_commit;
-        let rows = streams.iter().filter(|row| !self.next_offsets.contains_key(&row.stream));
+        let rows = streams.iter().filter(|row| self.new_archive.is_some() && !row.is_pinned);
         let rows = rows.filter(|row| row.trim.first_offset < row.end.offset);
         let evict = |row: &StreamRow| {
             let mut eviction = Eviction::empty(row.stream, Offset::ZERO);
@@ -250,42 +234,4 @@ impl Restore {
         };
         rows.map(evict).collect()
     }
-}
-
-/// Also returns the catalog at `version`, and the damage that the plan skips.
-async fn plan(
-    reader: &Reader,
-    old: &Snapshot,
-    version: Version,
-    options: &RestoreOptions,
-) -> Result<(Plan, RestoredCatalog, Vec<Error>)> {
-    if version < old.manifest.history.fork {
-        let latest = RestoredCatalog::read(reader, old, old.manifest.version).await?;
-        if latest.catalog.check_position(version).is_err() {
-            return Err(
-                ErrorKind::Version.with(format!("an earlier restore has abandoned {version}"))
-            );
-        }
-    }
-    let skips_damage = options.accept_loss && options.new_archive.is_none();
-    let mut catalog = RestoredCatalog::read(reader, old, version).await?;
-    catalog.damage.clone().filter(|_| !skips_damage).map_or(Ok(()), Err)?;
-    let mut plan = Plan::new(old, &catalog.catalog, version);
-    if !plan.losses.is_empty() && !options.accept_loss {
-        return Err(plan.gap_error(old, &catalog.catalog));
-    }
-    plan.rows.retain(|stream, _| catalog.knows(*stream) || catalog.damage.is_some());
-    plan.find_ends(reader, old, skips_damage).await?;
-    let damage = if skips_damage { plan.skip_damage(reader, old).await? } else { Vec::new() };
-    plan.rows.retain(|stream, row| {
-        catalog.knows(*stream)
-            || row.trim.first_offset < row.end.offset
-            || plan.losses.contains_key(stream)
-    });
-    for stream in Vec::from_iter(plan.rows.keys().copied().filter(|stream| !catalog.knows(*stream)))
-    {
-        catalog.define(stream);
-        plan.lose(stream, "has lost its name".to_owned());
-    }
-    Ok((plan, catalog, damage))
 }

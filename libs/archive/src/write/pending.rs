@@ -142,11 +142,9 @@ impl Target for Pending {
         }
     }
 
-    /// Each replica trims the ids by itself; alone, they are pulled from a random one. A pull with an evicted
-    /// stream reads all its streams from a fork's source, whose pinned streams a salvage may have changed.
-    fn group(&self, stream: StreamId) -> u8 {
-        let is_apart = !self.base.manifest.source.is_empty() && self.row(stream).is_pinned;
-        if stream == StreamId::IDS { 2 } else { is_apart.into() }
+    /// Each replica trims the ids by itself; alone, they are pulled from a random one.
+    fn is_pulled_apart(&self, stream: StreamId) -> bool {
+        stream == StreamId::IDS
     }
 
     fn note_round(

@@ -3,7 +3,9 @@
 use std::rc::Rc;
 
 use anyhow::Result;
-use archive::internal::{Checked, fork_archive, move_archive, transfer_archive, verify_archive};
+use archive::internal::{
+    Checked, fork_archive, move_archive, needed_locations, transfer_archive, verify_archive,
+};
 use archive::{ErrorKind, Reader, Runtime};
 use backup::Store;
 use clap::{Args, Subcommand};
@@ -113,9 +115,15 @@ pub(super) async fn verify(reader: &Reader, output: Output) -> Result<bool> {
             ))
             .into());
     }
-    let json = json!({"archived_version": version.0, "objects": objects, "bytes": bytes});
+    let needed = needed_locations(reader);
+    let json = json!({"archived_version": version.0, "objects": objects, "bytes": bytes, "depends_on": needed});
     let _ = output.print(&json, || {
-        format!("verified the archive through {version}: {objects} objects, {bytes} bytes")
+        let mut text =
+            format!("verified the archive through {version}: {objects} objects, {bytes} bytes");
+        text.extend(
+            needed.iter().map(|old| format!("\nkeep {old}: its records are not all copied yet")),
+        );
+        text
     });
     Ok(true)
 }

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use backup::{Batch, ErrorKind, RESTORE_MARKER, Restore, RestorePoint};
+use backup::internal::Blocks;
+use backup::{ErrorKind, RESTORE_MARKER, Restore, RestorePoint};
 use clap::Args;
-use common::Version;
 use common::archive::ArchivedBlock;
 use common::durable::{create_dir_all, sync_parent};
+use common::{StreamId, Version};
 use logserver::format::meta::StreamTrim;
 use serde_json::{Value, json};
 
@@ -38,7 +39,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub(super) to_version: Option<Version>,
     /// Restores what the source has, and lists the streams that lack records: those that were trimmed after
-    /// --to-version, or were in a lost object of an archive.
+    /// --to-version, or were in a lost object.
     #[arg(long)]
     pub(super) accept_loss: bool,
     /// Continues Kafka offsets without a gap. A consumer that has read a lost record may then skip new ones.
@@ -104,11 +105,14 @@ async fn restore_backup(
     if !args.reuse_kafka_offsets {
         restore.shift_kafka_offsets(now);
     }
-    write_node(&args.dir, restore.point.epoch, &mut restore).await?;
+    let mut source = Blocks(restore);
+    let damage = if args.accept_loss { source.skip_damage().await? } else { Vec::new() };
+    write_node(&args.dir, source.0.point.epoch, &mut source).await.map_err(with_advice)?;
 
-    let Restore { point: RestorePoint { version, backup, cut, .. }, records, bytes, .. } = restore;
+    let Restore { point: RestorePoint { version, backup, cut, .. }, records, bytes, .. } =
+        &source.0;
     let cut = Vec::from_iter(cut.iter().filter(|(_, cut)| !cut.name.is_empty()));
-    let json = json!({
+    let mut json = json!({
         "backup": backup,
         "version": version.0,
         "records": records,
@@ -122,29 +126,56 @@ async fn restore_backup(
     let mut text = format!(
         "restored {version} of backup {backup} to {directory}: {records} records, {bytes} bytes"
     );
-    text.extend(cut.iter().map(|(_, cut)| format!("\n  {} ends at {}", cut.name, cut.through)));
+    let losses =
+        source.plan().losses.iter().map(|(stream, loss)| (*stream, &loss.name, &loss.detail));
+    add_losses(&mut json, &mut text, &damage, losses);
     Ok((json, text))
 }
 
-impl LogSource for Restore {
+/// Adds the lost objects to a report, and each incomplete stream with its name and what it lacks.
+pub(super) fn add_losses<'a>(
+    json: &mut Value,
+    text: &mut String,
+    damage: &[impl std::fmt::Display],
+    losses: impl Iterator<Item = (StreamId, &'a String, &'a String)> + Clone,
+) {
+    let lost = losses
+        .clone()
+        .map(|(stream, name, detail)| json!({"stream": stream.0, "name": name, "detail": detail}));
+    if let Some(first) = damage.first() {
+        tracing::warn!(
+            "the restore lacks the records of {} lost objects; the first is {first}",
+            damage.len()
+        );
+    }
+    json["lost"] = lost.collect();
+    json["damage"] = damage.iter().map(ToString::to_string).collect();
+    text.extend(damage.iter().map(|error| format!("\n  {error}")));
+    text.extend(losses.map(|(_, name, detail)| format!("\n  {name} {detail}")));
+}
+
+fn with_advice(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(backup::Error::Backup(ErrorKind::Missing | ErrorKind::Damaged, detail)) =
+        error.downcast_mut()
+    {
+        *detail += ". --accept-loss restores what is intact";
+    }
+    error
+}
+
+impl LogSource for Blocks {
     async fn next_blocks(&mut self) -> Result<Option<Vec<ArchivedBlock>>> {
-        let blocks = |batch: Batch| {
-            let block = move |(entry, body)| {
-                ArchivedBlock::new(batch.version, batch.commit_time, entry, body)
-            };
-            batch.blocks.into_iter().map(block)
-        };
-        Ok(self.next().await?.map(|batches| batches.into_iter().flat_map(blocks).collect()))
+        Ok(self.next().await?)
     }
 
     fn end(&self) -> LogEnd {
-        let trims = self.trims.iter().map(|(stream, trim)| StreamTrim {
+        let trims = self.0.trims.iter().map(|(stream, trim)| StreamTrim {
             stream: *stream,
             through: trim.through,
             first_offset: trim.first_offset,
             last_gone: trim.last_trimmed,
         });
-        let RestorePoint { version, served_at, .. } = self.point;
+        let RestorePoint { version, served_at, .. } = self.0.point;
         LogEnd { version, served_at, trims: trims.collect(), evictions: Vec::new() }
     }
 }

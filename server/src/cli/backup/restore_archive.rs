@@ -7,15 +7,15 @@ use anyhow::Result;
 use archive::internal::{Lease, Shortfall, restorable_version};
 use archive::{Bucket, ErrorKind, Reader, Restore, RestoreOptions};
 use backup::Store;
+use common::Version;
 use common::archive::ArchivedBlock;
-use common::{StreamId, Version};
 use logserver::format::meta::StreamTrim;
 use millrace_host::host::{SystemRuntime, wall};
 use serde_json::{Value, json};
 
 use super::manage_archive::warn_unheld;
 use super::new_node::{LogEnd, LogSource, write_node};
-use super::restore::RestoreArgs;
+use super::restore::{RestoreArgs, add_losses};
 use crate::cli::exit::Failure;
 use crate::cli::output::Output;
 use crate::cli::serve::stop_signal;
@@ -138,17 +138,11 @@ fn report(args: &RestoreArgs, restore: &Restore, bytes: u64) -> (Value, String) 
     let Restore { version, archived, .. } = *restore;
     let Shortfall { fallback, damage, losses } = Shortfall::of(restore);
     let records = restore.records();
-    let lost = |(stream, name): (&StreamId, _)| {
-        let detail = &losses[stream];
-        json!({"stream": stream.0, "name": name, "detail": detail})
-    };
-    let json = json!({
+    let mut json = json!({
         "version": version.0,
         "archived_version": archived.0,
         "records": records,
         "bytes": bytes,
-        "lost": Vec::from_iter(restore.lost.iter().map(lost)),
-        "damage": Vec::from_iter(damage.iter().map(ToString::to_string)),
         "fallback": fallback.as_ref().map(ToString::to_string),
     });
     if let Some(error) = fallback {
@@ -160,8 +154,8 @@ fn report(args: &RestoreArgs, restore: &Restore, bytes: u64) -> (Value, String) 
     let directory = args.dir.display();
     let mut text =
         format!("restored {version} to {directory}: {records} records, {bytes} bytes downloaded");
-    text.extend(damage.iter().map(|error| format!("\n  {error}")));
-    text.extend(restore.lost.iter().map(|(stream, name)| format!("\n  {name} {}", losses[stream])));
+    let losses = restore.lost.iter().map(|(stream, name)| (*stream, name, &losses[stream]));
+    add_losses(&mut json, &mut text, damage, losses);
     if args.to_version.is_none() && archived > version {
         text += &format!(
             "\nthe archive ends at {archived}, which needs --to-version and --accept-loss"

@@ -18,6 +18,11 @@ fn a_version_is_restored_with_and_without_a_new_archive_and_the_history_continue
     let lazy = lazy.with_code(0).one_json();
     assert_eq!([&whole, &lazy].map(|report| number(report, "records")), [120, 120]);
     assert!(number(&lazy, "bytes") < VALUE_BYTES, "{lazy}");
+    let needed = || {
+        millrace(&["backup", "verify", &scratch.text("second"), "-o=json"]).one_json()["depends_on"]
+            .take()
+    };
+    assert_eq!(needed(), serde_json::json!([scratch.text("archive")]));
 
     let node = scratch.start_with_archive("whole", "archive", &[]);
     history.check_on(&node);
@@ -33,6 +38,7 @@ fn a_version_is_restored_with_and_without_a_new_archive_and_the_history_continue
     node.stop();
 
     fs::remove_dir_all(scratch.path("archive")).unwrap();
+    assert_eq!(needed(), serde_json::json!([]));
     let abandoned = format!("--to-version={}", history.version(39).0 + 1);
     assert_failed(&scratch.restore("second", "third", &[&abandoned]), "restore_version");
     let _ = scratch.restore("second", "third", &[]).with_code(0);

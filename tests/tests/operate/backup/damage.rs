@@ -88,6 +88,48 @@ fn a_damaged_missing_or_swapped_object_is_refused_by_name() {
 }
 
 #[test]
+fn what_is_intact_is_restored_on_request_and_the_rest_is_listed() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", &[]);
+    let rounds =
+        [["whole", "hole", "short"], ["hole", "short", "nameless"], ["whole", "hole", "nameless"]];
+    let mut created = std::collections::BTreeSet::new();
+    for (round, names) in rounds.into_iter().enumerate() {
+        for name in names {
+            if created.insert(name) {
+                node.cli(&["stream", "create", name]);
+            }
+            node.cli(&["append", name, &round.to_string()]);
+        }
+        scratch.back_up(&node);
+    }
+    fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[1]).unwrap();
+    assert_refused(scratch.try_restore("new", &[]), 5, &["backup_missing", "--accept-loss"]);
+    // Programs have no list of such losses, so they still get the error.
+    let error = tests::run(async {
+        let store = backup::Store::open(&scratch.target(), &Default::default()).unwrap();
+        let mut restore = backup::Restore::open(&store, None, true).await.unwrap();
+        restore.next().await.unwrap();
+        let first = restore.next().await.unwrap_err();
+        assert!(restore.next().await.is_err());
+        first
+    });
+    assert_eq!(error.kind(), Some(backup::ErrorKind::Missing));
+
+    let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0).one_json();
+    let lost = report["lost"].as_array().unwrap().iter().map(|lost| lost["name"].as_str().unwrap());
+    let (system, lost): (Vec<_>, Vec<_>) = lost.partition(|name| name.starts_with('('));
+    assert_eq!((system[0], lost), ("(catalog)", vec!["hole", "short", "recovered-19"]), "{report}");
+    assert_eq!(report["damage"].as_array().unwrap().len(), 1);
+    let node = scratch.start("new", &[]);
+    for (name, expected) in [("whole", "02"), ("hole", "2"), ("short", "0"), ("recovered-19", "2")]
+    {
+        assert_eq!(values(&pull(&node, name)).concat(), expected, "{name}");
+        node.cli(&["append", name, "later"]);
+    }
+}
+
+#[test]
 fn data_without_its_manifest_is_reported() {
     let scratch = Scratch::with_fixture(1);
     assert_eq!(scratch.verify().stderr, "");

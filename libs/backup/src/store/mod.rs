@@ -1,5 +1,11 @@
 //! A directory or an S3 prefix, as a flat set of named objects.
 
+mod bucket;
+mod mount;
+mod s3;
+mod shell;
+mod timeouts;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -14,9 +20,11 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
-use crate::error::invalid;
-use crate::s3::{self, Bucket};
-use crate::{Error, ErrorKind, Result, S3Options};
+use self::s3::Bucket;
+pub use self::s3::S3Options;
+pub use self::shell::{back_up, prune, verify};
+use crate::shell::Creation;
+use crate::{Error, ErrorKind, Result};
 
 /// The limit of S3 for one request.
 const DELETES_MAX: usize = 1000;
@@ -33,14 +41,6 @@ pub struct Store {
 enum Kind {
     Directory(PathBuf),
     S3(Bucket),
-}
-
-/// The outcome of a conditional write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use]
-pub(crate) enum Creation {
-    Created,
-    Exists,
 }
 
 impl Store {
@@ -333,6 +333,10 @@ fn delete_files(folder: &std::path::Path, keep: impl Fn(&str) -> bool) -> io::Re
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+fn invalid(what: impl ToString) -> Error {
+    ErrorKind::Location.with(what.to_string())
 }
 
 /// A mistyped URL must not become a local directory.

@@ -19,8 +19,8 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, PutMode, PutPayload, RetryConfig};
 use tokio::time::Instant;
 
+use super::invalid;
 use crate::Result;
-use crate::error::invalid;
 
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_mins(15);
 /// A server that has never responded probably has another address.

@@ -1,18 +1,16 @@
-//! Which streams a restore with loss ends early, for backups and for the archive.
+//! Which streams a restore with loss ends early.
 
 use std::collections::BTreeMap;
 
 use common::catalog::{import_name, snapshot_name};
 use common::{StreamId, Version};
 
-const NAMED_STREAMS_MAX: usize = 5;
-
 /// The last version of each stream that cannot reach `version`. `gap_before` returns where the gap starts
 /// that keeps a stream from being restored at a version.
 ///
 /// Some streams must not be ahead of one that ends early: its snapshots and import positions, the stream that
 /// import positions describe, and the retention stream, whose floors may rely on a missing snapshot.
-pub fn early_ends(
+pub(super) fn early_ends(
     names: &BTreeMap<StreamId, &str>,
     version: Version,
     gap_before: impl Fn(StreamId, Version) -> Option<Version>,
@@ -38,11 +36,4 @@ pub fn early_ends(
         pending.extend(earlier(stream, through));
     }
     ends
-}
-
-/// The first few names, for an error.
-pub fn list_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
-    let more = names.len().saturating_sub(NAMED_STREAMS_MAX);
-    let listed = Vec::from_iter(names.take(NAMED_STREAMS_MAX)).join(", ");
-    if more == 0 { listed } else { format!("{listed} and {more} more") }
 }

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 
-use crate::mount::Threads;
-use crate::{Error, S3Options, Store, timeouts};
+use super::mount::Threads;
+use super::timeouts;
+use crate::{Error, S3Options, Store};
 
 /// Deleting a file may take as long as moving this many bytes.
 const DELETE_BYTES: u64 = 4096;

@@ -22,7 +22,7 @@ use object_store::{ClientOptions, PutPayload};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::timeouts;
+use crate::store::timeouts;
 
 /// The default limit of Linux.
 const SEND_BUFFER_BYTES_MAX: u64 = 4 << 20;
