@@ -116,7 +116,12 @@ pub(super) async fn verify(reader: &Reader, output: Output) -> Result<bool> {
             .into());
     }
     let needed = needed_locations(reader);
-    let json = json!({"archived_version": version.0, "objects": objects, "bytes": bytes, "depends_on": needed});
+    let json = json!({
+        "archived_version": version.0,
+        "objects": objects,
+        "bytes": bytes,
+        "depends_on": needed,
+    });
     let _ = output.print(&json, || {
         let mut text =
             format!("verified the archive through {version}: {objects} objects, {bytes} bytes");

@@ -118,8 +118,8 @@ fn what_is_intact_is_restored_on_request_and_the_rest_is_listed() {
 
     let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0).one_json();
     let lost = report["lost"].as_array().unwrap().iter().map(|lost| lost["name"].as_str().unwrap());
-    let (system, lost): (Vec<_>, Vec<_>) = lost.partition(|name| name.starts_with('('));
-    assert_eq!((system[0], lost), ("(catalog)", vec!["hole", "short", "recovered-19"]), "{report}");
+    let expected = ["(idempotency ids)", "(catalog)", "hole", "short", "recovered-19"];
+    assert_eq!(Vec::from_iter(lost), expected, "{report}");
     assert_eq!(report["damage"].as_array().unwrap().len(), 1);
     let node = scratch.start("new", &[]);
     for (name, expected) in [("whole", "02"), ("hole", "2"), ("short", "0"), ("recovered-19", "2")]
