@@ -39,17 +39,21 @@ const TABLE_COUNTS: [&str; 12] = [
     "tables.unknown_outcomes",
 ];
 /// Some of these are marks.
-const ARCHIVE_COUNTS: [&str; 17] = [
+const ARCHIVE_COUNTS: [&str; 21] = [
     "archive.duties",
     "archive.restored",
     "archive.restored_after_fallback",
     "archive.restored_with_loss",
+    "backup.pruned",
+    "backup.restored",
+    "backup.restored_with_damage",
     "bucket.deleted",
     "bucket.late",
     "bucket.outage",
     "bucket.response_lost",
     "bucket.wrong_bytes",
     "logserver.archive_read",
+    "logserver.archive_read_merged",
     "logserver.evicted",
     "logserver.eviction_adopted",
     "logserver.trimmed_in_archive",

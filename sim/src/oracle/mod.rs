@@ -137,6 +137,11 @@ impl Oracles {
         self.facts.acknowledged().max(self.history.known_to_clients())
     }
 
+    /// The newest version that a proxy has acknowledged. Cheap enough for every event.
+    pub(crate) fn acknowledged_by_proxies(&self) -> Version {
+        self.facts.acknowledged()
+    }
+
     /// Whether a block that a log server has written is still to be read there, as far as anybody can tell:
     /// of the streams of the system nothing is known.
     pub(crate) fn is_wanted(&self, node: NodeId, stream: StreamId, version: Version) -> bool {

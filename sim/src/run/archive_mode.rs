@@ -129,7 +129,7 @@ impl Run {
     /// Advances the bucket, and judges the evictions and errors since the last call.
     pub(super) fn step_archive(&mut self) -> Result<(), Violation> {
         let Some(archive) = &self.archive else { return Ok(()) };
-        archive.acknowledged.set(self.oracles.acknowledged());
+        archive.acknowledged.set(self.oracles.acknowledged_by_proxies());
         loop {
             let Some(woken) = archive.server.borrow_mut().step(self.world.now()) else { break };
             woken.into_iter().for_each(|node| self.world.fire(node, WAKE));
