@@ -31,6 +31,7 @@ mod node;
 mod peer;
 mod ports;
 mod records;
+mod rerun;
 mod servers;
 
 use std::io::Write;
@@ -46,6 +47,7 @@ pub use node::{Node, SMALL_FILES, TINY_FILES};
 pub use peer::Peer;
 pub use ports::free_address;
 pub use records::{Found, Records};
+pub use rerun::rerun;
 pub use servers::{POSTGRES_PASSWORD, RegisterServer, S3_KEY};
 
 /// No test needs as long as this for one step.

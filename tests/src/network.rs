@@ -14,9 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use rustix::process::geteuid;
-
-use crate::binary;
+use crate::{binary, rerun};
 
 /// Says to a test that it runs inside already.
 const INSIDE: &str = "MILLRACE_INSIDE_NETWORK";
@@ -35,42 +33,23 @@ const POLLS: usize = 1000;
 pub enum Inside {
     /// It runs in a network of its own.
     Yes,
-    /// It has run there, or can't.
+    /// It has passed there.
     Done,
 }
 
-/// Runs the test of this name again in a network namespace of its own, unless that is where it is. Without
-/// root, or without `ip`, it says so and leaves the test out.
+/// Runs the current test again in its own network and mount namespaces, unless it is there already.
 ///
 /// # Panics
-/// When the test has failed there.
-pub fn inside(test: &str) -> Inside {
+/// When the test fails there, or without root.
+pub fn inside() -> Inside {
     if env::var_os(INSIDE).is_some() {
         return Inside::Yes;
     }
-    let why = if !geteuid().is_root() {
-        Some("network namespaces need root")
-    } else if Command::new("ip").arg("-V").stdout(Stdio::null()).status().is_err() {
-        Some("no `ip`: scripts/setup --install adds iproute2")
-    } else {
-        None
-    };
-    if let Some(why) = why {
-        #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
-        {
-            eprintln!("left out: {why}");
-        }
-        return Inside::Done;
-    }
-    let status = Command::new("unshare")
-        .args(["--net", "--mount", "setpriv", "--pdeathsig", "KILL"])
-        .arg(env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture", "--include-ignored"])
-        .env(INSIDE, "1")
-        .env("MILLRACE_BINARY", binary())
-        .status()
-        .unwrap();
-    assert!(status.success(), "{test} inside its network: {status}");
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "--mount", "setpriv", "--pdeathsig", "KILL"]);
+    unshare.env(INSIDE, "1").env("MILLRACE_BINARY", binary());
+    // The test harness names each thread after its test.
+    rerun(&mut unshare, thread::current().name().unwrap());
     Inside::Done
 }
 

@@ -41,15 +41,14 @@ fn a_commit_with_its_own_request_makes_few_allocations() {
 
 /// Traces the tests above.
 #[test]
+#[cfg_attr(not(feature = "strace"), ignore = "needs strace")]
 fn a_burst_of_64_commits_takes_few_system_calls() {
-    if Command::new("strace").arg("-V").output().is_err() {
-        return eprintln!("skipped: scripts/setup --install adds strace");
-    }
-    for test in ["small_appends_share", "a_commit_with_its_own_request"] {
+    for test in
+        ["small_appends_share_a_request", "a_commit_with_its_own_request_makes_few_allocations"]
+    {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-o"]).arg(file.path()).arg(std::env::current_exe().unwrap()).arg(test);
-        assert!(strace.status().unwrap().success());
+        tests::rerun(strace.args(["-f", "-o"]).arg(file.path()), test);
         let trace = std::fs::read_to_string(file.path()).unwrap();
         let thread =
             trace.lines().find(|line| line.contains(ROUND_MARKER)).unwrap().split(' ').next();

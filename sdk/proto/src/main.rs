@@ -44,8 +44,8 @@ fn generate() -> io::Result<[(PathBuf, Vec<u8>); 2]> {
     Ok([(target.join("v1.rs"), code.into()), (target.join("v1.binpb"), files.encode_to_vec())])
 }
 
-#[cfg(feature = "protoc")]
 #[test]
+#[cfg_attr(not(feature = "protoc"), ignore = "needs protoc")]
 fn the_generated_files_are_current() {
     for (path, content) in generate().unwrap() {
         assert!(fs::read(path).unwrap() == content, "run `cargo run -p millrace-proto`");

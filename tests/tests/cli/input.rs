@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use tests::binary;
 
 use super::shell::bash;
-use crate::Stage;
+use crate::cli::Stage;
 
 #[test]
 fn byte_order_marks_and_line_endings_are_not_data() {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use common::record::Record;
 use common::{StreamId, Version};
 
-use crate::Stage;
+use crate::cli::Stage;
 
 #[test]
 fn json_output_round_trips_every_byte() {

@@ -9,8 +9,7 @@ use super::shell::bash;
 
 const BEGIN: &str = "<!-- BEGIN GENERATED: see tests/tests/cli/reference.rs -->\n";
 const END: &str = "<!-- END GENERATED -->\n";
-const REGENERATE: &str =
-    "MILLRACE_UPDATE_DOCS=1 cargo test --workspace --test cli pages_are_current";
+const REGENERATE: &str = "MILLRACE_UPDATE_DOCS=1 cargo xtask test pages_are_current";
 /// Options that the page lists once: those that the named commands have in common.
 const SHARED_OPTIONS: [(&str, &[&str]); 5] = [
     ("Connection", &["status"]),

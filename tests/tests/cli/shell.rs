@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use tests::{Ended, HANG, binary};
 
-use crate::Stage;
+use crate::cli::Stage;
 
 /// Stops at the first failure, and ends the script's background jobs on exit.
 const PRELUDE: &str = "set -e; PATH=$PWD:$PATH; trap 'kill $(jobs -p) 2>/dev/null || :; wait' EXIT";

@@ -1,6 +1,6 @@
 //! Reports for people, and options with units.
 
-use crate::Stage;
+use crate::cli::Stage;
 
 #[test]
 fn reports_show_no_json_and_no_names_from_the_source() {

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use tests::copy;
 
-use crate::deployment::{Deployment, Stop, remove};
-use crate::fixtures::{EXPECTED_FILE, extract, pack};
-use crate::mixed_versions::old_binary;
-use crate::model::{ALL, BULK, Model};
+use crate::durability::deployment::{Deployment, Stop, remove};
+use crate::durability::fixtures::{EXPECTED_FILE, extract, pack};
+use crate::durability::mixed_versions::old_binary;
+use crate::durability::model::{ALL, BULK, Model};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/archive");
 const BUDGET_BYTES: u64 = 512 << 10;

@@ -5,9 +5,11 @@ use std::path::Path;
 
 use tests::copy;
 
-use crate::deployment::{Deployment, remove};
-use crate::layout::{Layout, Location, PAGE_BYTES, changes, newest_register_slot, tree};
-use crate::template::Template;
+use crate::durability::deployment::{Deployment, remove};
+use crate::durability::layout::{
+    Layout, Location, PAGE_BYTES, changes, newest_register_slot, tree,
+};
+use crate::durability::template::Template;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Target {

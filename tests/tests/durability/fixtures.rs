@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tests::{binary, millrace};
 
-use crate::deployment::{Deployment, Stop};
-use crate::layout::Layout;
-use crate::model::{ALL, BULK, Model};
-use crate::template::Template;
+use crate::durability::deployment::{Deployment, Stop};
+use crate::durability::layout::Layout;
+use crate::durability::model::{ALL, BULK, Model};
+use crate::durability::template::Template;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/upgrade");
 pub(crate) const EXPECTED_FILE: &str = "expected.json";
@@ -80,7 +80,7 @@ fn create() {
         let Template { model, data, .. } = Template::prepare(binary(), replicas, stop);
         (replicas, stop, model, data)
     });
-    let (moved, model) = crate::history::prepare(Stop::Kill);
+    let (moved, model) = crate::durability::history::prepare(Stop::Kill);
     for (replicas, stop, model, data) in
         prepared.into_iter().chain([(3, Stop::Kill, model, moved.save())])
     {

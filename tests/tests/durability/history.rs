@@ -9,10 +9,10 @@ use common::membership::SlotId;
 use common::placement::Placement;
 use tests::binary;
 
-use crate::deployment::{Deployment, Stop, remove};
-use crate::layout::{Layout, Location, PAGE_BYTES};
-use crate::model::{ALL, Model};
-use crate::template::Template;
+use crate::durability::deployment::{Deployment, Stop, remove};
+use crate::durability::layout::{Layout, Location, PAGE_BYTES};
+use crate::durability::model::{ALL, Model};
+use crate::durability::template::Template;
 
 /// The node that gains two of the user streams.
 const RECEIVER: u64 = 2;

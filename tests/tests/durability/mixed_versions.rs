@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tests::binary;
 
-use crate::deployment::{Deployment, Failure, Process, Stop, assert_error};
-use crate::model::{ALL, BULK, Model, Record, assert_records, pull};
+use crate::durability::deployment::{Deployment, Failure, Process, Stop, assert_error};
+use crate::durability::model::{ALL, BULK, Model, Record, assert_records, pull};
 
 /// Commits of each writer between two steps of a rolling upgrade.
 const COMMITS_PER_STEP: usize = 20;
@@ -48,7 +48,7 @@ fn rolling_upgrade_with_three_replicas() {
 }
 
 #[test]
-#[ignore = "needs an earlier release; run by scripts/upgrade"]
+#[ignore = "needs a release before 0.3.0, which cannot move streams; run by scripts/upgrade"]
 fn streams_move_once_all_log_servers_are_upgraded_and_old_clients_read_them() {
     let nodes = &mut Deployment::new(2);
     [1, 2].into_iter().for_each(|id| nodes.start(id, &[]));
@@ -92,13 +92,8 @@ fn streams_move_once_all_log_servers_are_upgraded_and_old_clients_read_them() {
 }
 
 #[test]
-#[ignore = "needs an earlier release; run by scripts/upgrade"]
+#[ignore = "needs 0.1.0, which cannot delete streams; run by scripts/upgrade"]
 fn deletion_needs_new_servers_and_keeps_old_clients_working() {
-    // Only 894262b cannot delete streams.
-    let help = Command::new(old_binary()).args(["stream", "delete", "--help"]).output().unwrap();
-    if help.status.success() {
-        return;
-    }
     let nodes = &mut Deployment::new(2);
     nodes.server = old_binary();
     nodes.start_all().unwrap();

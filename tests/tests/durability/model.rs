@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::deployment::{Deployment, Failure, assert_error};
+use crate::durability::deployment::{Deployment, Failure, assert_error};
 
 /// Streams that are never trimmed. With two replicas, every node holds some of them.
 pub(crate) const KEPT: &[&str] = &["events", "rows", "audit"];

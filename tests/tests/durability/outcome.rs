@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::damage::{Damage, Target};
-use crate::deployment::{Deployment, Failure, Stop, assert_error, error_name};
-use crate::layout::{changes, holds_frames, tree};
-use crate::model::{ALL, Model, Record, assert_records, pull, records};
-use crate::template::Template;
+use crate::durability::damage::{Damage, Target};
+use crate::durability::deployment::{Deployment, Failure, Stop, assert_error, error_name};
+use crate::durability::layout::{changes, holds_frames, tree};
+use crate::durability::model::{ALL, Model, Record, assert_records, pull, records};
+use crate::durability::template::Template;
 
 /// Prefixes of the halt reasons that name damage.
 const DAMAGE_HALTS: &[&str] = &["corrupt_", "foreign_", "identity_", "log_", "register_"];

@@ -5,8 +5,8 @@ use std::fs;
 use serde_json::json;
 use tests::corrupt;
 
-use crate::deployment::{Deployment, Stop};
-use crate::model::{ALL, BULK, Model};
+use crate::durability::deployment::{Deployment, Stop};
+use crate::durability::model::{ALL, BULK, Model};
 
 const OPTIONS: &[&str] = &["--archive=history", "--archive-interval=200ms"];
 const KNOBS: &[&str] = &["tail_bytes_max=65_536", "condense_ms=20"];

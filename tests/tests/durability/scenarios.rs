@@ -2,10 +2,10 @@
 
 use tests::{Place, segment_path};
 
-use crate::deployment::{Deployment, Stop, remove};
-use crate::layout::Layout;
-use crate::model::{ALL, KEPT, Model};
-use crate::outcome::{assert_replica_repairs, single_node_rolled_back};
+use crate::durability::deployment::{Deployment, Stop, remove};
+use crate::durability::layout::Layout;
+use crate::durability::model::{ALL, KEPT, Model};
+use crate::durability::outcome::{assert_replica_repairs, single_node_rolled_back};
 
 fn started(replicas: u64, knobs: &'static [&'static str]) -> (Deployment, Model) {
     let mut nodes = Deployment::new(replicas);

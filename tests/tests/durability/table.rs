@@ -10,10 +10,10 @@ use std::{env, thread};
 
 use tests::binary;
 
-use crate::damage::{self, Damage, KINDS, Target};
-use crate::deployment::Stop;
-use crate::outcome;
-use crate::template::Template;
+use crate::durability::damage::{self, Damage, KINDS, Target};
+use crate::durability::deployment::Stop;
+use crate::durability::outcome;
+use crate::durability::template::Template;
 
 /// Rows of one test that run at the same time. They mostly wait for timers and the disk.
 const WORKERS: usize = 3;

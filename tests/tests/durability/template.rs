@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::deployment::{Deployment, Stop};
-use crate::layout::{Layout, is_compacted, segment_file};
-use crate::model::{ALL, BULK, KEPT, Model};
+use crate::durability::deployment::{Deployment, Stop};
+use crate::durability::layout::{Layout, is_compacted, segment_file};
+use crate::durability::model::{ALL, BULK, KEPT, Model};
 
 /// A single node may lose the commits of the last second before SIGKILL to damage without noticing.
 /// The guarantee is stated in time, so this is a sleep: that second, and another as a margin.

@@ -2,9 +2,9 @@
 
 use tests::binary;
 
-use crate::deployment::{Failure, Stop};
-use crate::layout::{Layout, Location, PAGE_BYTES, changes, tree};
-use crate::template::Template;
+use crate::durability::deployment::{Failure, Stop};
+use crate::durability::layout::{Layout, Location, PAGE_BYTES, changes, tree};
+use crate::durability::template::Template;
 
 const FORMAT: u16 = 99;
 

@@ -18,10 +18,11 @@ const EPOCHS_MAX: u64 = 3;
 type Cut = (u64, u64);
 
 #[test]
+#[cfg_attr(not(all(feature = "root", feature = "postgres")), ignore = "needs root and PostgreSQL")]
 fn three_patterns_among_three_nodes() {
     let patterns =
         [(both(&[(2, 3)]), 1), (vec![(1, 2), (3, 1)], 2), (both(&[(1, 2), (1, 3), (2, 3)]), 3)];
-    in_testbed("partitions::three_patterns_among_three_nodes", 3, async |testbed| {
+    in_testbed(3, async |testbed| {
         for (cuts, destroyed) in patterns {
             testbed.try_pattern(3, &cuts, destroyed).await;
         }
@@ -32,7 +33,7 @@ fn three_patterns_among_three_nodes() {
 #[ignore = "takes minutes"]
 fn every_pattern_among_three_nodes() {
     let links = links(3);
-    in_testbed("partitions::every_pattern_among_three_nodes", 3, async |testbed| {
+    in_testbed(3, async |testbed| {
         for bits in 1..1_u64 << links.len() {
             let cuts: Vec<Cut> = (0..)
                 .zip(&links)
@@ -52,7 +53,7 @@ fn every_pattern_among_three_nodes() {
 #[ignore = "takes minutes"]
 fn a_sample_of_patterns_among_five_nodes() {
     let mut prng = Prng::new(5);
-    in_testbed("partitions::a_sample_of_patterns_among_five_nodes", 5, async |testbed| {
+    in_testbed(5, async |testbed| {
         for number in 0..16 {
             let (replication, percent) = if number % 2 == 0 { (3, 20) } else { (5, 40) };
             let cuts: Vec<Cut> =
@@ -73,8 +74,8 @@ pub(super) struct Testbed {
     cluster_count: u64,
 }
 
-pub(super) fn in_testbed(test: &str, nodes: u64, body: impl AsyncFnOnce(&mut Testbed)) {
-    if inside(test) == Inside::Done {
+pub(super) fn in_testbed(nodes: u64, body: impl AsyncFnOnce(&mut Testbed)) {
+    if inside() == Inside::Done {
         return;
     }
     let (directory, network) = (tempfile::tempdir().unwrap(), Arc::new(Network::new(nodes)));

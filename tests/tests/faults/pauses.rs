@@ -17,34 +17,31 @@ const SLOW: Duration = Duration::from_millis(100);
 const HUNG: Duration = Duration::from_secs(600);
 
 #[test]
+#[cfg_attr(not(all(feature = "root", feature = "postgres")), ignore = "needs root and PostgreSQL")]
 fn a_log_server_with_a_slow_or_hung_disk_is_left_out_and_returns() {
-    in_testbed(
-        "pauses::a_log_server_with_a_slow_or_hung_disk_is_left_out_and_returns",
-        3,
-        async |testbed| {
-            let site = testbed.start(3, &[OPTIONS, SMALL_FILES].concat()).await;
-            let load = Load::start(&site, THINK_TIME, &mut Prng::new(1)).await;
-            for (node, delay, problem) in [(2, 2 * SLOW, "disk_slow"), (3, HUNG, "disk_hung")] {
-                site.whole().await;
-                let delayed = site.delay_disk(node, delay).await;
-                let is_left_out = move |status: &Value| {
-                    status["plan"]["absent"] == json!([format!("n{node}")])
-                        && status["health"]["problems"].to_string().contains(problem)
-                };
-                site.aside(move |cluster, _| cluster.wait_for(1, problem, is_left_out)).await;
-                load.town.more(ACKNOWLEDGED_MIN).await;
-                drop(delayed);
-            }
+    in_testbed(3, async |testbed| {
+        let site = testbed.start(3, &[OPTIONS, SMALL_FILES].concat()).await;
+        let load = Load::start(&site, THINK_TIME, &mut Prng::new(1)).await;
+        for (node, delay, problem) in [(2, 2 * SLOW, "disk_slow"), (3, HUNG, "disk_hung")] {
             site.whole().await;
-            load.finish().await;
-        },
-    );
+            let delayed = site.delay_disk(node, delay).await;
+            let is_left_out = move |status: &Value| {
+                status["plan"]["absent"] == json!([format!("n{node}")])
+                    && status["health"]["problems"].to_string().contains(problem)
+            };
+            site.aside(move |cluster, _| cluster.wait_for(1, problem, is_left_out)).await;
+            load.town.more(ACKNOWLEDGED_MIN).await;
+            drop(delayed);
+        }
+        site.whole().await;
+        load.finish().await;
+    });
 }
 
 #[test]
 #[ignore = "a benchmark"]
 fn after_kills_and_disk_faults() {
-    in_testbed("pauses::after_kills_and_disk_faults", 3, async |testbed| {
+    in_testbed(3, async |testbed| {
         let site = testbed.start(3, OPTIONS).await;
         let mut prng = Prng::new(1);
         let load = Load::start(&site, THINK_TIME, &mut prng).await;
@@ -94,7 +91,7 @@ fn after_kills_and_disk_faults() {
 #[test]
 #[ignore = "takes ten minutes"]
 fn a_saturated_cluster_keeps_its_epoch() {
-    in_testbed("pauses::a_saturated_cluster_keeps_its_epoch", 3, async |testbed| {
+    in_testbed(3, async |testbed| {
         let site = testbed.start(3, &[]).await;
         let before = site.settled().await["epoch"].clone();
         let seconds = setting("MILLRACE_SATURATED_SECONDS", 600);

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use common::Prng;
 use serde_json::{Value, json};
 
-use crate::harness::Harness;
+use crate::ingest::harness::Harness;
 
 const TABLES_PER_DIALECT: usize = 12;
 const FRAGMENTS: [&str; 14] =
@@ -21,6 +21,7 @@ sys.stdout.buffer.write(text.getvalue().encode(sys.argv[2]))";
 pub(crate) type Table = Vec<[String; 3]>;
 
 #[test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 fn tables_of_pythons_csv_module() {
     let harness = Harness::start();
     let escaping = r"escapechar='\\', doublequote=False";

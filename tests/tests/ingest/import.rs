@@ -7,7 +7,7 @@ use common::catalog::Kind;
 use common::{Filter, TimeKind, TimeRange};
 use tests::{Ended, HANG, Records, binary, run};
 
-use crate::harness::Harness;
+use crate::ingest::harness::Harness;
 
 const OPTIONS: [&str; 8] =
     ["--stream", "i/t", "--key", "n", "--event-time", "at", "--time-format", "epoch-s"];

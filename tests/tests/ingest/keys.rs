@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Harness, assert_committed, assert_refused, parse_row};
+use crate::ingest::harness::{Harness, assert_committed, assert_refused, parse_row};
 
 #[test]
 fn omitted_key_columns_come_from_the_stream() {

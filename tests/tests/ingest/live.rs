@@ -10,7 +10,7 @@ use common::Knobs;
 use rustix::process::{Pid, Signal, kill_process};
 use tests::{HANG, binary};
 
-use crate::harness::{Harness, assert_committed, capture};
+use crate::ingest::harness::{Harness, assert_committed, capture};
 
 #[test]
 fn a_pipe_survives_a_long_pause_and_a_node_crash() {

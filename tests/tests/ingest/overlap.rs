@@ -2,7 +2,7 @@
 
 use tests::Ended;
 
-use crate::harness::{Harness, assert_committed, assert_refused, capture};
+use crate::ingest::harness::{Harness, assert_committed, assert_refused, capture};
 
 const STORED: &str = "already has this change";
 const PASSED: &str = "has passed this transaction";

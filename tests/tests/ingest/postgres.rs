@@ -8,7 +8,7 @@ use tests::{POSTGRES_PASSWORD, RegisterServer, run};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-use crate::harness::{Harness, Row};
+use crate::ingest::harness::{Harness, Row};
 
 const ROUNDS: usize = 5;
 const TRANSACTIONS_PER_ROUND: usize = 80;
@@ -65,6 +65,7 @@ struct Round {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn random_dml_folds_to_the_databases_rows() {
     let seed = env::var("MILLRACE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = run(run_workload(seed));

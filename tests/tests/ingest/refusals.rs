@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tests::binary;
 
-use crate::harness::{Harness, assert_refused, capture};
+use crate::ingest::harness::{Harness, assert_refused, capture};
 
 #[test]
 fn ingestion_stops_exactly_at_the_invalid_transaction() {

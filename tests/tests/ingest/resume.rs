@@ -5,7 +5,9 @@ use std::fs;
 use millrace::ingest::{ensure_stream, position_stream};
 use tests::run;
 
-use crate::harness::{CASES, Harness, assert_committed, assert_refused, assert_warned, capture};
+use crate::ingest::harness::{
+    CASES, Harness, assert_committed, assert_refused, assert_warned, capture,
+};
 
 #[test]
 fn overlapping_files_are_ingested_once() {

@@ -9,7 +9,7 @@ use millrace::ingest::wal2json::Transactions;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::harness::{CASES, Harness, assert_committed, capture, parse_row};
+use crate::ingest::harness::{CASES, Harness, assert_committed, capture, parse_row};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

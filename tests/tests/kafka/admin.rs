@@ -11,8 +11,8 @@ use kafka_protocol::messages::{
 };
 use tests::{Cluster, Roles, SMALL_FILES, free_address};
 
-use crate::wire::{Wire, batch};
-use crate::{metadata, start, stored_bytes, wait_until};
+use crate::kafka::wire::{Wire, batch};
+use crate::kafka::{metadata, start, stored_bytes, wait_until};
 
 #[test]
 fn the_newest_timestamp_is_found_in_the_stream_and_in_its_snapshot() {

@@ -6,8 +6,8 @@ use common::Version;
 use common::record::{Record, decode_records};
 use tests::{SMALL_FILES, run};
 
-use crate::wire::{Wire, batch, fetch_request, with_producer};
-use crate::{commit, snapshot_bytes, start, stored_bytes, wait_until};
+use crate::kafka::wire::{Wire, batch, fetch_request, with_producer};
+use crate::kafka::{commit, snapshot_bytes, start, stored_bytes, wait_until};
 
 const ZSTD: u8 = 4;
 /// The offset of a batch's codec.

@@ -12,9 +12,9 @@ use kafka_protocol::messages::{DescribeProducersRequest, MetadataRequest};
 use tempfile::TempDir;
 use tests::{Node, SMALL_FILES};
 
-use crate::transaction::{HOUR_MS, Open, init_request};
-use crate::wait_until;
-use crate::wire::{Wire, batch};
+use crate::kafka::transaction::{HOUR_MS, Open, init_request};
+use crate::kafka::wait_until;
+use crate::kafka::wire::{Wire, batch};
 
 #[test]
 fn a_transactional_id_and_its_producer_expire_only_after_the_transaction() {

@@ -8,9 +8,9 @@ use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::records::RecordBatchDecoder;
 use tests::{SMALL_FILES, TINY_FILES, run};
 
-use crate::transaction::{HOUR_MS, Open, init_request};
-use crate::wire::{Wire, batch};
-use crate::{commit, start, wait_until};
+use crate::kafka::transaction::{HOUR_MS, Open, init_request};
+use crate::kafka::wire::{Wire, batch};
+use crate::kafka::{commit, start, wait_until};
 
 #[test]
 fn a_transaction_larger_than_a_commit_is_committed_after_a_kill() {

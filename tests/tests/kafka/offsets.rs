@@ -13,8 +13,8 @@ use kafka_protocol::messages::{
 };
 use tests::{SMALL_FILES, corrupt, millrace};
 
-use crate::wire::Wire;
-use crate::{start, wait_until};
+use crate::kafka::wire::Wire;
+use crate::kafka::{start, wait_until};
 
 #[test]
 fn a_commit_replaces_an_offset_of_an_earlier_generation_but_not_a_newer_one() {

@@ -12,9 +12,9 @@ use kafka_protocol::messages::{
 };
 use tests::{Node, SMALL_FILES, run};
 
-use crate::transaction::{HOUR_MS, Open, init_request};
-use crate::wire::{Wire, batch, fetch_request, produce_request, with_producer};
-use crate::{join_request, metadata, start, wait_until};
+use crate::kafka::transaction::{HOUR_MS, Open, init_request};
+use crate::kafka::wire::{Wire, batch, fetch_request, produce_request, with_producer};
+use crate::kafka::{join_request, metadata, start, wait_until};
 
 #[test]
 fn the_id_of_a_deleted_topic_does_not_reach_its_successor() {

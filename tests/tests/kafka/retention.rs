@@ -5,8 +5,8 @@ use kafka_protocol::ResponseError as Kafka;
 use tempfile::TempDir;
 use tests::{Node, SMALL_FILES, TINY_FILES};
 
-use crate::wire::{Wire, batch};
-use crate::{join_request, snapshot_bytes, start, stored_bytes, wait_until};
+use crate::kafka::wire::{Wire, batch};
+use crate::kafka::{join_request, snapshot_bytes, start, stored_bytes, wait_until};
 
 #[test]
 fn an_idle_snapshot_expires_and_is_freed() {

@@ -13,8 +13,8 @@ use millrace_client::{Config, Database, Range};
 use tempfile::TempDir;
 use tests::{Node, SMALL_FILES, TINY_FILES, run};
 
-use crate::transaction::{HOUR_MS, Open};
-use crate::wire::{Wire, batch};
+use crate::kafka::transaction::{HOUR_MS, Open};
+use crate::kafka::wire::{Wire, batch};
 
 const MODES: [Mode; 3] = [Mode::Plain, Mode::Idempotent, Mode::Transactional];
 
@@ -151,7 +151,7 @@ fn a_table_keeps_its_retention_and_its_one_partition() {
 }
 
 fn start(options: &[&str]) -> (TempDir, Node, Producer) {
-    let (directory, node, mut wire) = crate::start(options);
+    let (directory, node, mut wire) = crate::kafka::start(options);
     node.cli(&["stream", "delete", "t"]);
     node.cli(&["table", "create", "t"]);
     let open = Open::begin(&mut wire, HOUR_MS);

@@ -6,8 +6,8 @@ use kafka::wire::string;
 use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 
-use crate::start;
-use crate::wire::{Wire, batch};
+use crate::kafka::start;
+use crate::kafka::wire::{Wire, batch};
 
 const YEAR_2100_MS: i64 = 4_102_444_800_000;
 

@@ -13,8 +13,8 @@ use kafka_protocol::messages::{
 };
 use tests::Node;
 
-use crate::wait_until;
-use crate::wire::{Wire, batch, produce_request, with_producer};
+use crate::kafka::wait_until;
+use crate::kafka::wire::{Wire, batch, produce_request, with_producer};
 
 pub(crate) const HOUR_MS: i32 = 3_600_000;
 const TRANSACTIONAL_BIT: u8 = 0x10;

@@ -1,6 +1,5 @@
 //! A node whose register is elsewhere: it needs it to recover, and only then.
 
-#[cfg(any(feature = "postgres", feature = "etcd"))]
 mod outage {
     use std::fs;
     use std::path::Path;
@@ -98,14 +97,14 @@ mod outage {
         node.stop();
     }
 
-    #[cfg(feature = "postgres")]
     #[test]
+    #[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
     fn a_node_outlives_its_postgres() {
         outlives_its_register("postgres", RegisterServer::postgres());
     }
 
-    #[cfg(feature = "etcd")]
     #[test]
+    #[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
     fn a_node_outlives_its_etcd() {
         outlives_its_register("etcd", RegisterServer::etcd());
     }
@@ -135,8 +134,8 @@ fn a_wrong_register_is_refused_without_being_repeated() {
     refused(&["--register", url, "--register-tls-cert", "cert.pem"]);
 }
 
-#[cfg(not(feature = "etcd"))]
 #[test]
+#[cfg_attr(feature = "etcd", ignore = "needs a build without etcd")]
 fn a_build_without_etcd_says_so() {
     let etcd = refused(&["--register", "etcd://me:hunter2@host"]);
     assert!(etcd.contains("register_not_built: "), "{etcd}");

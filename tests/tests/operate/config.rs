@@ -6,7 +6,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tests::millrace;
 
-use crate::deployment::Process;
+use crate::operate::deployment::Process;
 
 const LISTEN: [&str; 2] = ["--listen", "127.0.0.1:0"];
 
@@ -39,7 +39,7 @@ fn a_flag_overrides_a_variable_which_overrides_the_file() {
     let host = |key: &str| ready[key].as_str().unwrap().split_once(':').unwrap().0;
     assert_eq!(["serving", "http", "kafka"].map(host), ["127.0.0.4", "127.0.0.3", "127.0.0.2"]);
     let plain = std::net::TcpStream::connect(ready["http"].as_str().unwrap()).unwrap();
-    assert!(crate::deployment::get(plain, "/livez").unwrap().ends_with("ok\n"));
+    assert!(crate::operate::deployment::get(plain, "/livez").unwrap().ends_with("ok\n"));
     let data = directory.path().join("data");
     let _ = millrace(&["status", "--tls-name", "b.example", "--dir", data.to_str().unwrap()])
         .with_code(0);

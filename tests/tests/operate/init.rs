@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use common::transport::tls::{Voucher, certificates};
 use tests::millrace;
 
-use crate::deployment::{Deployment, get, https, unused_address};
+use crate::operate::deployment::{Deployment, get, https, unused_address};
 
 /// Every file's contents and mode, by its path.
 fn tree(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u32)> {

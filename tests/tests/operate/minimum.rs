@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tests::wait_until;
 
-use crate::deployment::{Deployment, Process, get, https};
+use crate::operate::deployment::{Deployment, Process, get, https};
 
 fn serve(deployment: &Deployment, id: usize, options: &[&str]) -> Process {
     deployment.serve(&format!("node-{id}"), options)

@@ -10,7 +10,7 @@ use client::discovery::Location;
 use serde_json::Value;
 use tests::{HANG, millrace, millrace_with_stdin, run, wait_until};
 
-use crate::deployment::{Deployment, Process, get, https, tls_stream, unused_address};
+use crate::operate::deployment::{Deployment, Process, get, https, tls_stream, unused_address};
 
 const DAY_SECONDS: i64 = 86_400;
 

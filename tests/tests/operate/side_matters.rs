@@ -34,10 +34,9 @@ fn a_blocked_stderr_drops_lines_and_counts_them() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn a_node_starts_on_a_full_file_system_after_a_kill_and_after_a_stop() {
-    if inside("side_matters::a_node_starts_on_a_full_file_system_after_a_kill_and_after_a_stop")
-        == Inside::Done
-    {
+    if inside() == Inside::Done {
         return;
     }
     let (_network, directory) = (Network::new(0), tempfile::tempdir().unwrap());
@@ -56,13 +55,9 @@ fn a_node_starts_on_a_full_file_system_after_a_kill_and_after_a_stop() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "btrfs"), ignore = "needs root and btrfs")]
 fn a_node_on_btrfs_waits_for_space_when_a_snapshot_shares_its_segments() {
-    let has_btrfs = fs::read_to_string("/proc/filesystems").unwrap().contains("btrfs");
-    if !has_btrfs
-        || inside(
-            "side_matters::a_node_on_btrfs_waits_for_space_when_a_snapshot_shares_its_segments",
-        ) == Inside::Done
-    {
+    if inside() == Inside::Done {
         return;
     }
     let (_network, directory) = (Network::new(0), tempfile::tempdir().unwrap());

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tests::{Cluster, Node, Roles, SMALL_FILES, millrace, run};
 use tokio::task::JoinSet;
 
-use crate::deployment::{Process, unused_address};
+use crate::operate::deployment::{Process, unused_address};
 
 fn start(directory: &tempfile::TempDir, options: &[&str]) -> Node {
     let quiet = ["--retention-seconds", "0"];

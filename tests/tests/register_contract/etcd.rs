@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use common::register::{REGISTER_BYTES_MAX, RegisterOutcome};
-use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use millrace::register::{Register, RegisterOptions, RegisterTls};
 use tests::{RegisterServer, run};
 
@@ -12,12 +11,14 @@ use super::servers::{HASTY_MS, PATIENT_MS, is_refused, keeps_the_contract, open,
 use super::{cas, read, read_patiently, written};
 
 #[test]
+#[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
 fn etcd_keeps_the_contract() {
     let mut server = RegisterServer::etcd();
     run(keeps_the_contract(&mut server));
 }
 
 #[test]
+#[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
 fn a_write_to_a_full_etcd_is_indeterminate() {
     let server = RegisterServer::etcd_with_quota(1 << 20);
     run(async {
@@ -34,8 +35,11 @@ fn a_write_to_a_full_etcd_is_indeterminate() {
     });
 }
 
-/// A client of the test's own.
-async fn connect(server: &RegisterServer) -> Client {
+/// The client library builds only with protoc.
+#[cfg(feature = "etcd")]
+async fn require_password(server: &RegisterServer, password: &str) {
+    use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
+
     let files = server.tls().expect("it has TLS");
     let identity = files.identity.as_ref().expect("it shows a certificate");
     let read = |path: &Path| std::fs::read(path).unwrap();
@@ -43,10 +47,15 @@ async fn connect(server: &RegisterServer) -> Client {
         .ca_certificate(Certificate::from_pem(read(&files.ca)))
         .identity(Identity::from_pem(read(&identity.certificate), read(&identity.key)));
     let endpoint = format!("https://127.0.0.1:{}", server.port());
-    Client::connect([endpoint], Some(ConnectOptions::new().with_tls(tls))).await.unwrap()
+    let mut admin =
+        Client::connect([endpoint], Some(ConnectOptions::new().with_tls(tls))).await.unwrap();
+    admin.user_add("root", password, None).await.unwrap();
+    admin.user_grant_role("root", "root").await.unwrap();
+    admin.auth_enable().await.unwrap();
 }
 
 #[test]
+#[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
 fn etcd_is_verified_and_asks_for_a_password_and_a_certificate() {
     let server = RegisterServer::etcd_with_tls();
     run(async {
@@ -54,10 +63,8 @@ fn etcd_is_verified_and_asks_for_a_password_and_a_certificate() {
         let mut register = Register::open(&open, Path::new("")).unwrap();
         assert_eq!(read_patiently(&mut register).await, (0, Bytes::new()));
         assert_eq!(cas(&mut register, 0, b"one").await, written(1));
-        let mut admin = connect(&server).await;
-        admin.user_add("root", "hunter2", None).await.unwrap();
-        admin.user_grant_role("root", "root").await.unwrap();
-        admin.auth_enable().await.unwrap();
+        #[cfg(feature = "etcd")]
+        require_password(&server, "hunter2").await;
 
         let with = |password: &str, limit_ms: u64| {
             let url = server.url_at(server.port()).replace("etcd://", "etcd://root@");

@@ -53,6 +53,7 @@ pub(super) fn check(server: &RegisterServer, cases: &[(&str, Variables<'_>, Opti
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn the_environment_fills_in_what_the_url_omits() {
     let server = RegisterServer::postgres();
     let (port, socket) = (server.port(), server.directory().to_str().unwrap());
@@ -104,6 +105,7 @@ fn the_environment_fills_in_what_the_url_omits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn a_requirement_that_cannot_be_met_is_refused() {
     let server = RegisterServer::postgres();
     for (option, variable, value) in [
@@ -154,6 +156,7 @@ fn a_requirement_that_cannot_be_met_is_refused() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn each_sslmode_verifies_what_libpq_verifies() {
     let server = RegisterServer::postgres_with_tls();
     let ca = ("PGSSLROOTCERT", server.tls().unwrap().ca.to_str().unwrap());

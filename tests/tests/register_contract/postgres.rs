@@ -12,6 +12,7 @@ use super::servers::{PATIENT_MS, is_refused, keeps_the_contract, open, options};
 use super::{cas, read, read_patiently, written};
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn postgres_keeps_the_contract() {
     let mut server = RegisterServer::postgres();
     run(keeps_the_contract(&mut server));
@@ -38,6 +39,7 @@ async fn wait_until_blocked(client: &tokio_postgres::Client) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn a_session_that_postgres_ends_leaves_doubt() {
     let server = RegisterServer::postgres();
     run(async {
@@ -67,6 +69,7 @@ fn a_session_that_postgres_ends_leaves_doubt() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn synchronous_commit_is_raised_to_on_and_never_lowered() {
     let server = RegisterServer::postgres();
     run(async {
@@ -87,6 +90,7 @@ fn synchronous_commit_is_raised_to_on_and_never_lowered() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn a_row_with_an_invalid_revision_is_refused_by_name_and_can_be_replaced() {
     let server = RegisterServer::postgres();
     run(async {
@@ -111,6 +115,7 @@ fn a_row_with_an_invalid_revision_is_refused_by_name_and_can_be_replaced() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn a_write_loses_against_another_value_at_the_same_revision() {
     let server = RegisterServer::postgres();
     run(async {
@@ -133,6 +138,7 @@ fn a_write_loses_against_another_value_at_the_same_revision() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn postgres_is_verified_and_asks_for_a_password_and_a_certificate() {
     let server = RegisterServer::postgres_with_tls();
     run(async {

@@ -10,6 +10,7 @@ use tests::RegisterServer;
 use super::libpq::check;
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn certificates_with_only_a_common_name_are_verified() {
     let mut server = RegisterServer::postgres();
     let directory = server.directory().to_owned();

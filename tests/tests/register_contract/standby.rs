@@ -56,6 +56,7 @@ async fn write_while(
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn only_a_replicated_write_is_reported_as_written() {
     run(async {
         let (mut primary, mut standby, admin) = with_standby_down().await;
@@ -91,6 +92,7 @@ fn only_a_replicated_write_is_reported_as_written() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn retries_leak_no_backends_while_the_standby_is_down() {
     run(async {
         let (primary, mut standby, admin) = with_standby_down().await;

@@ -1,5 +1,6 @@
 //! Keeps private words out of names and comments. The glossary has the terms to use.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::tidy::check;
@@ -61,7 +62,8 @@ fn findings(path: &Path, text: &str) -> Vec<String> {
     let text = names_and_comments(text);
     let names = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let mut found = Vec::new();
-    for name in names.filter(|name| !RELEASED.split(' ').any(|released| released == *name)) {
+    let names = BTreeSet::from_iter(names);
+    for name in names.difference(&RELEASED.split(' ').collect()) {
         for part in parts(name) {
             let matches =
                 |word: &str| part.strip_prefix(word).is_some_and(|end| ENDINGS.contains(&end));

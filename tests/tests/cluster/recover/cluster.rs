@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, Ended, Roles, Site, TINY_FILES, copy, run};
 
 use super::{assert_fails, assert_verifies, corrupt, pulled, stream};
-use crate::replacement::{ROUNDS, append, create, expect};
+use crate::cluster::replacement::{ROUNDS, append, create, expect};
 
 const ALL: &[u64] = &[1, 2, 3];
 

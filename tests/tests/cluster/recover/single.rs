@@ -227,8 +227,8 @@ fn a_register_of_a_newer_format_is_unchanged_unless_its_checksum_is_wrong() {
     assert_eq!(recover(&[&directory], &[]).with_code(0).one_json()["action"], "rebuild_register");
 }
 
-#[cfg(feature = "postgres")]
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn a_missing_or_outdated_row_in_postgres_is_rebuilt() {
     let (root, directory, _) = history();
     fs::remove_file(directory.join("register")).unwrap();

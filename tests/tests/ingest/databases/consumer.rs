@@ -6,7 +6,7 @@ use bytes::Bytes;
 use client::row;
 use common::record::{Op, Record};
 
-use crate::harness::{Folded, Row, parse_row};
+use crate::ingest::harness::{Folded, Row, parse_row};
 
 /// The sorted rows of a stream, as a SQL client prints them, without NULLs.
 pub(super) fn rows(stream: Folded, format: &str) -> Vec<Row> {

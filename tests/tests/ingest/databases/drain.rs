@@ -8,7 +8,7 @@ use serde_json::json;
 use tests::{POSTGRES_PASSWORD, report_figures};
 
 use super::rig::{Rig, setting};
-use crate::harness::Harness;
+use crate::ingest::harness::Harness;
 
 const ROUNDS: u64 = 3;
 

@@ -2,18 +2,21 @@
 
 /// The tests that every database runs, with the `rig` function of its module.
 macro_rules! shared_tests {
-    () => {
+    ($feature:literal) => {
         #[test]
+        #[cfg_attr(not(feature = $feature), ignore = "needs the database")]
         fn shared_scenarios() {
             scenarios::all(&mut rig());
         }
 
         #[test]
+        #[cfg_attr(not(feature = $feature), ignore = "needs the database")]
         fn old_rows_after_migrations() {
-            $crate::databases::migrations::all(&mut rig());
+            $crate::ingest::databases::migrations::all(&mut rig());
         }
 
         #[test]
+        #[cfg_attr(not(feature = $feature), ignore = "needs the database")]
         fn random_kills() {
             kills::run(&mut rig());
         }
@@ -27,17 +30,12 @@ macro_rules! shared_tests {
 }
 
 mod consumer;
-#[cfg(feature = "postgres")]
 mod drain;
 mod kills;
 mod migrations;
-#[cfg(any(feature = "mysql", feature = "mariadb"))]
 mod mysql;
-#[cfg(feature = "postgres")]
 mod postgres;
 mod rig;
 mod scenarios;
-#[cfg(feature = "postgres")]
 mod streams;
-#[cfg(feature = "postgres-releases")]
 mod versions;

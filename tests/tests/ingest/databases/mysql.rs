@@ -44,7 +44,6 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("int AS (n + 7) VIRTUAL", "DEFAULT", "7"),
 ];
 
-#[cfg(feature = "mysql")]
 mod on_mysql {
     use super::*;
 
@@ -52,7 +51,7 @@ mod on_mysql {
         Rig::new(RegisterServer::mysql(), "mysql")
     }
 
-    shared_tests!();
+    shared_tests!("mysql");
 
     const OWN_VALUES: &[(&str, &str, &str)] = &[
         ("json NOT NULL", "DEFAULT", r#""null""#),
@@ -67,6 +66,7 @@ mod on_mysql {
     ];
 
     #[test]
+    #[cfg_attr(not(feature = "mysql"), ignore = "needs MySQL")]
     fn values_events_and_refusals() {
         let mut rig = rig();
         scenarios::values(&mut rig, "rows", &[OWN_VALUES, VALUES].concat());
@@ -100,13 +100,15 @@ mod on_mysql {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "mysql"), ignore = "needs MySQL")]
     fn exports_import_equal_or_are_refused() {
         let rig = rig();
         let export = |table: &_| rig.export(table, &["--skip-raw"], "SELECT * FROM t");
-        crate::dialects::check(&rig.harness, "batch", "backslash", export);
+        crate::ingest::dialects::check(&rig.harness, "batch", "backslash", export);
     }
 
     #[test]
+    #[cfg_attr(not(feature = "mysql"), ignore = "needs MySQL")]
     fn a_lagging_replica_is_an_outage_and_a_lagging_primary_has_diverged() {
         let mut rig = rig();
         let mut other = Rig::new(RegisterServer::mysql(), "mysql");
@@ -124,7 +126,6 @@ mod on_mysql {
     }
 }
 
-#[cfg(feature = "mariadb")]
 mod on_mariadb {
     use super::*;
 
@@ -132,7 +133,7 @@ mod on_mariadb {
         Rig::new(RegisterServer::mariadb(), "mysql")
     }
 
-    shared_tests!();
+    shared_tests!("mariadb");
 
     const OWN_VALUES: &[(&str, &str, &str)] = &[
         ("uuid", "'01234567-89ab-1def-8123-456789abcd00'", r#""0123456789ab1def8123456789abcd00""#),
@@ -142,6 +143,7 @@ mod on_mariadb {
     ];
 
     #[test]
+    #[cfg_attr(not(feature = "mariadb"), ignore = "needs MariaDB")]
     fn values_events_and_refusals() {
         let mut rig = rig();
         rig.sql("SET GLOBAL log_bin_compress = ON, GLOBAL log_bin_compress_min_len = 10");

@@ -43,9 +43,10 @@ pub(super) fn configure(rig: &mut Rig) {
     rig.start_server();
 }
 
-shared_tests!();
+shared_tests!("postgres");
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn values_and_table_kinds() {
     let mut rig = rig();
     scenarios::values(&mut rig, "rows", VALUES);
@@ -85,6 +86,7 @@ fn values_and_table_kinds() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn exports_import_equal_or_are_refused() {
     let rig = Rig::new(RegisterServer::postgres(), "postgres");
     for (name, quoting, query) in [
@@ -94,7 +96,9 @@ fn exports_import_equal_or_are_refused() {
         ("tsv", "csv", "COPY t TO STDOUT (FORMAT csv, HEADER, DELIMITER E'\\t')"),
         ("unaligned", "none", "SELECT * FROM t"),
     ] {
-        crate::dialects::check(&rig.harness, name, quoting, |table| rig.export(table, &[], query));
+        crate::ingest::dialects::check(&rig.harness, name, quoting, |table| {
+            rig.export(table, &[], query)
+        });
     }
 
     let table = [["1", "", "x"], ["2", "null", "x"]].map(|row| row.map(str::to_owned)).to_vec();
@@ -202,6 +206,7 @@ fn indirect_publication(rig: &mut Rig) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn slots_and_refusals() {
     let mut rig = Rig::new(RegisterServer::postgres(), "postgres");
     rig.assert_fails(&[], 3, &["source_setting", "wal_level = logical"]);
@@ -239,6 +244,7 @@ fn slots_and_refusals() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn tls_and_a_role_that_owns_nothing() {
     let mut rig = Rig::new(RegisterServer::postgres_with_tls(), "postgres");
     configure(&mut rig);

@@ -13,8 +13,8 @@ use tempfile::NamedTempFile;
 use tests::{Ended, HANG, POSTGRES_PASSWORD, RegisterServer, binary};
 
 use super::consumer;
-use crate::dialects::Table;
-use crate::harness::{Harness, Row, parse_row};
+use crate::ingest::dialects::Table;
+use crate::ingest::harness::{Harness, Row, parse_row};
 
 pub(super) struct Rig {
     pub(super) harness: Harness,

@@ -5,7 +5,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::rig::{Rig, insert, setting, wait_until};
-use crate::harness::{Harness, parse_row};
+use crate::ingest::harness::{Harness, parse_row};
 
 const BOTH: &[&str] = &["keyed", "keyless"];
 /// Above the test node's commit limit, so such a row stops the ingester at a known place.

@@ -6,6 +6,7 @@ use common::record::Op;
 use super::rig::{Rig, insert};
 
 #[test]
+#[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
 fn changes_to_streams() {
     let mut rig = super::postgres::rig();
     trimmed(&mut rig);

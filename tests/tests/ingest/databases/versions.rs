@@ -12,6 +12,7 @@ fn rig(major: u32) -> Rig {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres-releases"), ignore = "needs two PostgreSQL releases")]
 fn the_oldest() {
     let mut rig = rig(14);
     detached_partition(&mut rig);
@@ -19,6 +20,7 @@ fn the_oldest() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres-releases"), ignore = "needs two PostgreSQL releases")]
 fn the_newest() {
     let mut rig = rig(18);
     detached_partition(&mut rig);
@@ -32,6 +34,7 @@ fn the_newest() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "postgres-releases"), ignore = "needs two PostgreSQL releases")]
 fn a_source_continues_after_a_switchover() {
     let mut rig = rig(18);
     rig.create("t", 1);

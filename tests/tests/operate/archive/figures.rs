@@ -17,7 +17,7 @@ use tests::{RegisterServer, faulty_s3, report_figures, setting};
 
 use super::s3::{LOCATION, replace_node_3, start_cluster};
 use super::*;
-use crate::permissions::wire::Wire;
+use crate::kafka::wire::Wire;
 
 const MIB: u64 = 1 << 20;
 const ROUNDS: usize = 5;

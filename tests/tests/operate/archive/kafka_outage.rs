@@ -9,9 +9,10 @@ use tests::faulty_s3::{self, Fault};
 
 use super::s3::LOCATION;
 use super::*;
-use crate::permissions::wire::{Wire, batch, fetch_request};
+use crate::kafka::wire::{Wire, batch, fetch_request};
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn a_bucket_that_refuses_requests_spares_the_partitions_on_the_disk() {
     check_outage(|is_down| {
         is_down.load(Ordering::Relaxed).then_some(Fault::Refuse(503, "SlowDown"))
@@ -19,6 +20,7 @@ fn a_bucket_that_refuses_requests_spares_the_partitions_on_the_disk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn a_bucket_that_hangs_spares_the_partitions_on_the_disk() {
     check_outage(|is_down| {
         wait_until(|| !is_down.load(Ordering::Relaxed));

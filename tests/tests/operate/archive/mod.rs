@@ -1,15 +1,12 @@
 //! `serve --archive`, and restores from an archive.
 
 mod damage;
-#[cfg(feature = "s3")]
 mod figures;
 mod grace;
-#[cfg(feature = "s3")]
 mod kafka_outage;
 mod node;
 mod owner;
 mod restore;
-#[cfg(feature = "s3")]
 mod s3;
 mod stalls;
 

@@ -6,7 +6,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 use tests::corrupt;
 
 use super::*;
-use crate::permissions::wire::{Wire, fetch_request};
+use crate::kafka::wire::{Wire, fetch_request};
 
 #[test]
 fn a_history_of_twenty_budgets_is_read_by_version_offset_and_time_and_by_kafka() {

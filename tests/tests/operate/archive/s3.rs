@@ -8,12 +8,13 @@ use tests::faulty_s3::{self, Fault};
 use tests::{Cluster, RegisterServer, Roles, S3_KEY, Site};
 
 use super::*;
-use crate::growth::wait_until_none_absent;
-use crate::permissions::wire::{Wire, batch};
+use crate::kafka::wire::{Wire, batch};
+use crate::operate::growth::wait_until_none_absent;
 
 pub(super) const LOCATION: &str = "s3://backups/history";
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn twenty_budgets_survive_kills_a_replacement_and_the_loss_of_all_disks_and_the_register() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let (endpoint, home) = (server.url_at(server.port()), tempfile::tempdir().unwrap());
@@ -43,7 +44,8 @@ fn twenty_budgets_survive_kills_a_replacement_and_the_loss_of_all_disks_and_the_
 
     let (directory, second) = (scratch.text("new"), "s3://backups/second");
     let restore = ["restore", LOCATION, "--dir", &directory, "--archive", second];
-    let report = crate::backup::s3::millrace(&endpoint, S3_KEY, &restore).with_code(0).one_json();
+    let report =
+        crate::operate::backup::s3::millrace(&endpoint, S3_KEY, &restore).with_code(0).one_json();
     assert!(number(&report, "bytes") < BUDGET_BYTES, "{report}");
     let node = scratch.start("new", &["--archive", second, "--s3-endpoint", &endpoint, BUDGET]);
     run(async { history.write(&node.client().await, 2).await });
@@ -51,6 +53,7 @@ fn twenty_budgets_survive_kills_a_replacement_and_the_loss_of_all_disks_and_the_
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn commits_continue_while_the_bucket_is_down_and_a_pull_waits_for_it() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let is_down = Arc::new(AtomicBool::new(false));
@@ -87,6 +90,7 @@ fn commits_continue_while_the_bucket_is_down_and_a_pull_waits_for_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn archiving_continues_after_a_failed_upload_although_deletions_are_denied() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let refuses_put = Arc::new(AtomicBool::new(false));
@@ -109,6 +113,7 @@ fn archiving_continues_after_a_failed_upload_although_deletions_are_denied() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let is_down = Arc::new(AtomicBool::new(false));
@@ -153,6 +158,7 @@ fn a_gateway_that_starts_during_an_outage_serves_what_is_on_the_disk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn an_archiver_whose_uploads_are_denied_hands_over() {
     let scratch = Scratch::new();
     let server = RegisterServer::s3();
@@ -187,6 +193,7 @@ fn an_archiver_whose_uploads_are_denied_hands_over() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn a_server_that_refuses_conditional_uploads_is_refused_at_the_start() {
     let scratch = Scratch::new();
     let server = RegisterServer::s3();

@@ -23,8 +23,8 @@ fn a_hung_file_fails_its_own_request_and_no_other() {
     });
 }
 
-#[cfg(feature = "s3")]
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn archiving_continues_after_an_upload_without_a_response() {
     use tests::faulty_s3::{self, Fault};
 

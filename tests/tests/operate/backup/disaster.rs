@@ -18,7 +18,7 @@ use serde_json::Value;
 use tests::{Cluster, Records, Roles, SMALL_FILES, Site, run, wait_until};
 
 use super::{Scratch, append, version_of};
-use crate::permissions::wire::{Wire, batch};
+use crate::kafka::wire::{Wire, batch};
 
 const ROWS: u64 = 7;
 const COMMITS_BETWEEN_STEPS: u64 = 30;

@@ -21,7 +21,7 @@ use tests::{HANG, Node, copy, millrace, run, wait_until};
 use super::disaster::committed_offset;
 use super::trims::{POLLS_TO_MIDDLE, SLOW_PULLS, fill};
 use super::{Scratch, advance, append, assert_refused, pull, sorted_entries, version_of};
-use crate::permissions::wire::{Wire, batch};
+use crate::kafka::wire::{Wire, batch};
 
 #[test]
 fn a_restore_to_a_version_keeps_times_and_ids_and_reuses_no_version_or_stream_id() {

@@ -17,7 +17,7 @@ use tests::{Node, copy, millrace, wait_until};
 
 use super::disaster::committed_offset;
 use super::{Scratch, pull};
-use crate::permissions::wire::{Wire, batch, fetch_request};
+use crate::kafka::wire::{Wire, batch, fetch_request};
 
 const KAFKA: &[&str] = &["--kafka", "127.0.0.1:0"];
 const EARLIEST: i64 = -2;

@@ -8,7 +8,6 @@ mod kafka_offsets;
 mod prune;
 mod resume;
 pub(crate) mod s3;
-#[cfg(feature = "s3")]
 mod s3_faults;
 mod trims;
 

@@ -48,8 +48,8 @@ fn https_without_ca_certificates_names_the_package() {
     assert_refused(ended, 2, &["backup_location", "ca-certificates"]);
 }
 
-#[cfg(feature = "s3")]
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn backups_in_a_real_server_are_verified_and_restored() {
     use tests::{RegisterServer, S3_KEY, run};
 

@@ -9,6 +9,7 @@ use super::s3::millrace;
 use super::{Scratch, append_large, assert_refused, pull};
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn every_request_is_retried_after_each_transient_fault() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let (node, port) = (scratch.start("old", &[]), server.port());
@@ -49,6 +50,7 @@ fn every_request_is_retried_after_each_transient_fault() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "s3"), ignore = "needs SeaweedFS")]
 fn a_server_may_demand_or_refuse_checksums_and_a_backup_resumes_after_a_long_outage() {
     let (scratch, server) = (Scratch::new(), RegisterServer::s3());
     let (node, target) = (scratch.start("old", &[]), "s3://backups/log");

@@ -7,7 +7,7 @@ use tests::{Cluster, Roles, run, wait_until};
 
 use super::native_cells::{commit, pull};
 use super::rig::Files;
-use crate::deployment::{Deployment, unused_address};
+use crate::operate::deployment::{Deployment, unused_address};
 
 const POLICY: &str =
     "[principals.app]\nadmin = ['app.*']\n\n[principals.chief]\ncluster_admin = true";

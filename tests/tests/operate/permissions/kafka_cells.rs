@@ -32,7 +32,7 @@ use kafka::wire::{APIS, string};
 
 use super::matrix::Row;
 use super::rig::Kafka;
-use super::wire::{batch, fetch_request, produce_request};
+use crate::kafka::wire::{batch, fetch_request, produce_request};
 
 const TOPIC: &str = "a.log";
 const GROUP: &str = "a-group";

@@ -14,8 +14,8 @@ use super::http_cells::get;
 use super::native_cells::{commit, pull};
 use super::reload::reload;
 use super::rig::{Files, Login, Rig};
-use super::wire::{batch, fetch_request, produce_request};
-use crate::reload::{API_VERSIONS, exchange};
+use crate::kafka::wire::{batch, fetch_request, produce_request};
+use crate::operate::reload::{API_VERSIONS, exchange};
 
 /// Lines that follow belong to `app`.
 const POLICY: &str = "[principals.other]\nadmin = ['*']\n[principals.app]\nadmin = ['*']\n";

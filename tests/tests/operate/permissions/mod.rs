@@ -14,7 +14,4 @@ mod reload;
 mod revocation;
 mod rig;
 mod start;
-#[expect(dead_code, reason = "the Kafka tests use the rest")]
-#[path = "../../kafka/wire.rs"]
-pub(crate) mod wire;
 mod work;

@@ -12,7 +12,7 @@ use tests::run;
 use super::http_cells::{authorization, get};
 use super::native_cells::commit;
 use super::rig::{Login, PASSWORD, Rig};
-use super::wire::batch;
+use crate::kafka::wire::batch;
 
 const GRANTED: &str = "[principals.app]\nadmin = ['t']\nmonitor = true";
 const REVOKED: &str = "[principals.app]";

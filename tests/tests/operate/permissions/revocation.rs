@@ -10,8 +10,8 @@ use rustls::HandshakeKind;
 use tests::{millrace_with_stdin, run, wait_until};
 
 use super::rig::{Files, Login, Rig, tls_with};
-use crate::deployment::Deployment;
-use crate::reload::{API_VERSIONS, exchange};
+use crate::operate::deployment::Deployment;
+use crate::operate::reload::{API_VERSIONS, exchange};
 
 const POLICY: &str = "[principals.app]";
 /// Long enough to connect on a busy host.

@@ -14,7 +14,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use tempfile::TempDir;
 use tests::{Ended, HANG, Node, SMALL_FILES, millrace_with_stdin};
 
-use super::wire::Wire;
+use crate::kafka::wire::Wire;
 
 pub(super) const PASSWORD: &str = "secret";
 

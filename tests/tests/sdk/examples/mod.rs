@@ -5,7 +5,6 @@ mod book;
 mod dml;
 mod kills;
 mod ledger;
-#[cfg(feature = "porcupine")]
 mod porcupine;
 mod processes;
 mod wal;

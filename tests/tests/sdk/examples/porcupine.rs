@@ -29,6 +29,7 @@ struct History {
 }
 
 #[test]
+#[cfg_attr(not(feature = "porcupine"), ignore = "needs Go")]
 fn table_transactions_are_strictly_serializable() {
     let history = History { began: Instant::now(), round: 0, last_value: 0, lines: String::new() };
     let mut rig = Rig::start(history, ["tables"; PROCESSES], 2);
@@ -54,6 +55,7 @@ fn table_transactions_are_strictly_serializable() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "porcupine"), ignore = "needs Go")]
 fn the_checker_rejects_known_anomalies() {
     go(&["test", "."]);
 }

@@ -1,14 +1,11 @@
 //! The command line: help, forms of output, exit codes, and who gets what on which stream.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
-mod cli {
-    mod input;
-    mod output;
-    mod readme;
-    mod reference;
-    mod shell;
-    mod text;
-}
+mod input;
+mod output;
+mod readme;
+mod reference;
+mod shell;
+mod text;
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -1,5 +1,4 @@
 //! The Kafka gateway and snapshots on a real node. `scripts/interop` has the tests with third-party clients.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod admin;
 mod compression;
@@ -11,7 +10,7 @@ mod retention;
 mod tables;
 mod timestamps;
 mod transaction;
-mod wire;
+pub(crate) mod wire;
 
 use std::time::{Duration, Instant};
 

@@ -12,7 +12,6 @@
 //! | [`mixed_versions`] | old and new binaries together; not in CI | `scripts/upgrade` |
 //!
 //! Everything goes through the command line, so the same code drives any release.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod archive;
 mod damage;

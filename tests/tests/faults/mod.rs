@@ -1,5 +1,5 @@
-//! Real clusters under load while every role is killed, stopped and cut off: nobody is told of an error, and
-//! what was told can be.
+//! Kills, pauses and partitions the nodes of a real cluster under load. Clients must see no error, and their
+//! results must agree with what consumers read.
 //!
 //! ```text
 //!  transfers between accounts --.                                      .--> two consumers, alive all along
@@ -8,19 +8,10 @@
 //!         '------------------> history::check <------------------------------'
 //! ```
 //!
-//! Each node is in a network namespace of its own, where the test can cut it off; without root the tests are
-//! left out. `MILLRACE_FAULTS` says how many faults there are instead of the default.
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "it is a test, and what happened is for people"
-)]
+//! Each node has its own network namespace, which needs root. `MILLRACE_FAULTS` sets the number of faults.
+#![expect(clippy::print_stdout, reason = "the list of faults explains a failure")]
 
-#[cfg(feature = "postgres")]
-#[path = "faults/partitions.rs"]
 mod partitions;
-#[cfg(feature = "postgres")]
-#[path = "faults/pauses.rs"]
 mod pauses;
 
 use std::cell::{Cell, RefCell};
@@ -35,7 +26,6 @@ use client::async_client::{Client, LiveView};
 use client::{Committed, Error, Transaction};
 use common::{Code, Prng, StreamId, Version};
 use serde_json::Value;
-#[cfg(any(feature = "postgres", feature = "etcd"))]
 use tests::RegisterServer;
 use tests::history::{History, Seen, Told, Verdict, check};
 use tests::{Cluster, HANG, Inside, Network, Records, Roles, Site, inside};
@@ -478,13 +468,12 @@ impl Load {
 /// Where the register is.
 enum Register {
     File,
-    #[cfg(any(feature = "postgres", feature = "etcd"))]
     Server(fn() -> RegisterServer),
 }
 
 /// Runs this test in a network of its own: so many faults, with so many copies of each stream.
-fn survives(test: &str, register: &Register, faults: u64, replication: u64) {
-    if inside(test) == Inside::Done {
+fn survives(register: &Register, faults: u64, replication: u64) {
+    if inside() == Inside::Done {
         return;
     }
     let faults = env::var(FAULTS_VARIABLE).map_or(faults, |count| count.parse().unwrap());
@@ -528,7 +517,6 @@ fn site(network: &Network, reached: &Reached, nodes: u64) -> Site {
 struct Reached {
     url: String,
     options: Vec<String>,
-    #[cfg(any(feature = "postgres", feature = "etcd"))]
     _server: Option<(tests::Cutter, RegisterServer)>,
 }
 
@@ -538,10 +526,8 @@ impl Reached {
             Register::File => Self {
                 url: format!("file://{}", directory.join("register").display()),
                 options: Vec::new(),
-                #[cfg(any(feature = "postgres", feature = "etcd"))]
                 _server: None,
             },
-            #[cfg(any(feature = "postgres", feature = "etcd"))]
             Register::Server(start) => {
                 let server = start();
                 let cutter = tests::Cutter::start_at(tests::HUB, server.port()).await;
@@ -560,54 +546,58 @@ impl Reached {
 }
 
 #[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn faults_with_the_register_in_a_file() {
-    survives("faults_with_the_register_in_a_file", &Register::File, 4, 2);
+    survives(&Register::File, 4, 2);
 }
 
-#[cfg(feature = "etcd")]
 mod etcd {
     use super::*;
 
     const REGISTER: Register = Register::Server(RegisterServer::etcd);
 
     #[test]
+    #[cfg_attr(not(all(feature = "root", feature = "etcd")), ignore = "needs root and etcd")]
     fn faults_with_two_copies() {
-        survives("etcd::faults_with_two_copies", &REGISTER, 6, 2);
+        survives(&REGISTER, 6, 2);
     }
 
     #[test]
     #[ignore = "takes minutes"]
     fn many_faults_with_two_copies() {
-        survives("etcd::many_faults_with_two_copies", &REGISTER, 100, 2);
+        survives(&REGISTER, 100, 2);
     }
 
     #[test]
     #[ignore = "takes minutes"]
     fn many_faults_with_three_copies() {
-        survives("etcd::many_faults_with_three_copies", &REGISTER, 100, 3);
+        survives(&REGISTER, 100, 3);
     }
 }
 
-#[cfg(feature = "postgres")]
 mod postgres {
     use super::*;
 
     const REGISTER: Register = Register::Server(RegisterServer::postgres);
 
     #[test]
+    #[cfg_attr(
+        not(all(feature = "root", feature = "postgres")),
+        ignore = "needs root and PostgreSQL"
+    )]
     fn faults_with_three_copies() {
-        survives("postgres::faults_with_three_copies", &REGISTER, 6, 3);
+        survives(&REGISTER, 6, 3);
     }
 
     #[test]
     #[ignore = "takes minutes"]
     fn many_faults_with_two_copies() {
-        survives("postgres::many_faults_with_two_copies", &REGISTER, 100, 2);
+        survives(&REGISTER, 100, 2);
     }
 
     #[test]
     #[ignore = "takes minutes"]
     fn many_faults_with_three_copies() {
-        survives("postgres::many_faults_with_three_copies", &REGISTER, 100, 3);
+        survives(&REGISTER, 100, 3);
     }
 }

@@ -1,5 +1,4 @@
 //! One node in a real process: restarts, kills, damaged files, bad input, retention and HTTP.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod append_batches;
 mod bad_input;

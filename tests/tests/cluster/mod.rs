@@ -1,5 +1,4 @@
 //! Several nodes in real processes: elections, joins, replacements, block repair and disaster recovery.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod balance;
 mod block_repair;

@@ -1,5 +1,4 @@
 //! `millrace-client` against real nodes.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod api;
 mod consumers;

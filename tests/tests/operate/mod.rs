@@ -1,5 +1,4 @@
 //! What an operator does, on real processes: permissions, certificates, growth, backups and monitoring.
-#![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod archive;
 mod audit;

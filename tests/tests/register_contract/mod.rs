@@ -13,26 +13,13 @@
 //! The directory's lock keeps a second handle out of the file: there is nobody to win against. Neither file
 //! has a connection to lose.
 
-#[cfg(feature = "etcd")]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod etcd;
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod file;
-#[cfg(feature = "postgres")]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod libpq;
-#[cfg(feature = "postgres")]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod postgres;
-#[cfg(feature = "postgres")]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod recipes;
-#[cfg(any(feature = "postgres", feature = "etcd"))]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod servers;
 mod simulated;
-#[cfg(feature = "postgres")]
-#[expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 mod standby;
 
 use std::path::Path;
