@@ -27,13 +27,9 @@ mod knobs;
 pub mod machine;
 pub mod message;
 mod released;
-mod util;
-// Tokio has no sockets under loom, so the queue is checked without the rest of its module.
-#[cfg(all(test, loom))]
-#[path = "transport/tcp/queue.rs"]
-mod send_queue;
 #[cfg(feature = "quic")]
 pub mod transport;
+mod util;
 pub mod wire;
 
 pub use cluster::shares::{SHARE_MOVES_MAX, Share, ShareMove, Shares};

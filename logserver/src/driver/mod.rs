@@ -47,58 +47,37 @@
 //!   queue overflows.
 //! * D5: A buffer that the kernel may access belongs to the ring until its completion has been reaped.
 //! * D6: A thread sleeps only when it has no pending work, and a thread that adds work later wakes it.
-#![cfg_attr(
-    not(loom),
-    expect(
-        clippy::disallowed_types,
-        reason = "a shell: the probe needs a clock, a failure is latched once"
-    )
+#![expect(
+    clippy::disallowed_types,
+    reason = "a shell: the probe needs a clock, a failure is latched once"
 )]
 
-mod handoff;
-
-#[cfg(not(loom))]
 mod api;
-#[cfg(not(loom))]
 mod background;
-#[cfg(not(loom))]
 mod buffers;
-#[cfg(all(not(loom), any(test, feature = "testing")))]
+#[cfg(any(test, feature = "testing"))]
 mod contract;
-#[cfg(not(loom))]
 mod directory;
-#[cfg(not(loom))]
 mod engine;
-#[cfg(not(loom))]
+mod handoff;
 mod log;
-#[cfg(not(loom))]
 mod options;
-#[cfg(not(loom))]
 mod plain;
-#[cfg(not(loom))]
 mod ring;
-#[cfg(not(loom))]
 mod shared;
-#[cfg(not(loom))]
 mod space;
-#[cfg(not(loom))]
 mod staging;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;
-#[cfg(not(loom))]
 mod zero_fill;
 
-#[cfg(not(loom))]
 pub use api::{Driver, DriverStats, LogLaneStats, SubmitError, Waker};
-#[cfg(not(loom))]
 pub use engine::{DriverInfo, ProbeResult};
-#[cfg(not(loom))]
 pub use options::{Barrier, EngineKind, OpenError, Options};
-#[cfg(not(loom))]
 pub use shared::OUTSTANDING_MAX;
 
 /// The contract tests of the disk interface, for the driver and for every other implementation.
-#[cfg(all(not(loom), any(test, feature = "testing")))]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing {
     pub use super::contract::{Case, Disk, DriverDisk, QUOTA_BYTES, cases};
 }

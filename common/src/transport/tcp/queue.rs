@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `take` leaves the task's waker under the lock that every change takes, so no wake-up is lost. The module
-//! uses only `std`, so that loom can check it without tokio.
+//! uses only `std`, so that `tests/loom` can compile it alone.
 
 use core::task::Waker;
 use std::collections::VecDeque;
