@@ -1,1 +1,1 @@
-"""Interoperability checks of the Kafka gateway; run them with scripts/interop."""
+"""Checks against other programs (scripts/interop), and the benchmarks (scripts/bench)."""

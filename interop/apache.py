@@ -8,6 +8,8 @@ from interop.install import kafka_jars
 
 # Starts quickly, at the cost of peak speed.
 SMALL_JVM = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+# The heap and collector of Kafka's start script.
+BROKER_JVM = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 
 
 class Kafka:

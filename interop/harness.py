@@ -1,4 +1,4 @@
-"""Processes, ports, waiting and expectations for every check."""
+"""Processes, ports, waiting and expectations for every check and benchmark."""
 
 import argparse
 import json
@@ -10,6 +10,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import traceback
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from itertools import zip_longest
@@ -91,6 +92,18 @@ class Server:
         """Stdout and stderr since the last start."""
         return self.log.read_bytes()[self.log_start :].decode(errors="replace")
 
+    def memory_mib(self, field: str) -> float:
+        """`field` is VmRSS for the resident memory, or VmHWM for its peak."""
+        return self.proc_field("status", field) / 1024
+
+    def proc_field(self, file: str, field: str) -> int:
+        return int(Path(f"/proc/{self.process.pid}/{file}").read_text().split(f"{field}:")[1].split()[0])
+
+
+def cpu_seconds(process: subprocess.Popen[bytes]) -> float:
+    user, system = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
 
 def run(
     *command: Argument,
@@ -168,6 +181,14 @@ def report_figures(**figures: object) -> None:
     """Appends a JSON line to the file that scripts/bench names in MILLRACE_FIGURES."""
     with open(os.environ.get("MILLRACE_FIGURES", os.devnull), "a") as file:
         print(json.dumps(figures), file=file)
+
+
+def print_failure(name: str, error: Exception, directory: Path) -> None:
+    """Prints the error that is being handled, and the end of each node's log."""
+    is_expected = isinstance(error, Failure | subprocess.CalledProcessError)
+    print(f"FAIL {name}: {error if is_expected else traceback.format_exc()}", flush=True)
+    for log in sorted(directory.rglob("node-*.log")):
+        print(f"--- {log.relative_to(directory)}\n{tail(log.read_text(errors='replace'))}", flush=True)
 
 
 def tail(text: str) -> str:

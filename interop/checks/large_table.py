@@ -2,12 +2,10 @@
 
 import json
 import random
-import re
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
-from pathlib import Path
 from statistics import median
 
 from interop.api.curl import Curl, Json
@@ -73,8 +71,7 @@ class Table:
             begin = result["rows"][-1]["key"] + "\0"
 
     def kill(self) -> None:
-        status = Path(f"/proc/{self.node.servers[1].process.pid}/status").read_text()
-        self.peak_bytes = max(self.peak_bytes, int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) * 1024)
+        self.peak_bytes = max(self.peak_bytes, int(self.node.servers[1].memory_mib("VmHWM") * 2**20))
         self.kills += 1
         self.node.kill(1)
 

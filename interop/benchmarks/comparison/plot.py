@@ -4,7 +4,8 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from statistics import median
 
-from interop.comparison.report import Series, by_workload, number
+from interop.benchmarks.comparison.report import Series, by_workload
+from interop.benchmarks.markdown import number
 
 COLUMNS, MARGIN, HEADER = 2, 16, 44
 PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH = 368, 112, 178

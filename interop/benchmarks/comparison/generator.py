@@ -4,13 +4,10 @@ import json
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any
 
+from interop.benchmarks.runs import Figures
 from interop.harness import Argument, run
 from interop.millrace import build
-
-# The generator's output for one run.
-Figures = dict[str, Any]
 
 
 @cache

@@ -1,19 +1,17 @@
 """Starts each system so that it fsyncs a write before it acknowledges it."""
 
-import os
 import re
 import shlex
-import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from interop.apache import Kafka
+from interop.apache import BROKER_JVM, Kafka
+from interop.benchmarks.comparison.generator import generate, program, with_scheme
+from interop.benchmarks.comparison.workloads import Load
+from interop.benchmarks.runs import Figures, scratch
 from interop.certificates import Authority
-from interop.checks.bench import BROKER_JVM
-from interop.comparison.generator import Figures, generate, program, with_scheme
-from interop.comparison.workloads import Load
 from interop.engines.postgres import Postgres
 from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
 from interop.install import kafka_jars, redis_server
@@ -76,15 +74,6 @@ class Servers:
                 yield start_floor(context)
             else:
                 yield self.running.get(system) or start_redis(context, uses_tls=system == "redis-tls")
-
-
-@contextmanager
-def scratch(parent: Context) -> Iterator[Context]:
-    """A context whose files are gone afterwards, so that their write-back cannot slow the next run."""
-    with Context(parent.subdirectory("servers"), parent.options) as context:
-        yield context
-    shutil.rmtree(context.directory)
-    os.sync()
 
 
 def start_millrace(context: Context, replicas: int, transport: str) -> Target:

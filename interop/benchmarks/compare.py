@@ -1,4 +1,4 @@
-"""Millrace beside Redis, PostgreSQL and Kafka, at equal durability and connections. Not part of `all`.
+"""Millrace beside Redis, PostgreSQL and Kafka, at equal durability and connections.
 
 Every system fsyncs before it acknowledges, and one generator drives them all on loopback. Within a round
 the systems take turns, and the order rotates from round to round.
@@ -9,38 +9,20 @@ import json
 import os
 import platform
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from interop.comparison import generator, plot, report
-from interop.comparison.generator import Figures
-from interop.comparison.report import Series
-from interop.comparison.servers import Servers, scratch
-from interop.comparison.workloads import SYSTEMS, WORKLOADS, Load
-from interop.harness import TARGET, Context, Failure, expect, raise_open_file_limit
+from interop.benchmarks.comparison import generator, plot, report
+from interop.benchmarks.comparison.report import Series
+from interop.benchmarks.comparison.servers import Servers
+from interop.benchmarks.comparison.workloads import WORKLOADS, Load
+from interop.benchmarks.runs import Figures, scratch, turns
+from interop.harness import Context, Failure, expect, raise_open_file_limit
 
-SUITES: set[str] = set()
 ERROR = "failed"
 
 
-def add_options(parser: argparse.ArgumentParser) -> None:
-    names = sorted({name for workload in WORKLOADS for name in (workload.name, workload.group)})
-    option = parser.add_argument_group("compare").add_argument
-    option("--workloads", nargs="+", choices=names, default=names, metavar="NAME", help="any of: %(choices)s")
-    option("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="default: all")
-    option("--seconds", type=float, default=2, metavar="N", help="measured per run; default: 2")
-    option("--warm-up-seconds", type=float, default=0.5, metavar="N", help="per run; default: 0.5")
-    option("--jvm-warm-up-seconds", type=float, default=60, metavar="N", help="default: 60")
-    option("--kafka-partitions", type=positive, default=1, metavar="N", help="default: 1, for one order")
-    option("--client-threads", type=positive, default=1, metavar="N", help="of the generator; default: 1")
-    option("--results", type=Path, default=TARGET / "compare", metavar="DIR", help="for table, JSON and plot")
-    option = parser.add_argument_group("compare and mtu").add_argument
-    option("--rounds", type=positive, default=3, metavar="N", help="default: 3")
-    option("--transport", nargs="+", choices=("quic", "tcp"), default=[""], help="Millrace's address schemes")
-    option("--serve-arguments", default="", metavar="WORDS", help="as in --serve-arguments='--knob a=1'")
-
-
-def check(context: Context) -> str:
+def measure(context: Context) -> Iterator[Figures]:
     options = context.options
     results = plan(options)
     expect(results, "none of --systems takes part in --workloads")
@@ -54,10 +36,9 @@ def check(context: Context) -> str:
             for index in range(options.rounds):
                 versions |= run_round(servers, selected, index)
 
-    publish(results, versions, options)
+    yield publish(results, versions, options)
     failed = [f"{series.workload.name} on {series.label}" for series in results if series.failure == ERROR]
     expect(not failed, f"failed: {', '.join(failed)}")
-    return f"compare.md, compare.json and compare.svg are in {options.results}"
 
 
 def plan(options: argparse.Namespace) -> list[Series]:
@@ -79,8 +60,7 @@ def run_round(servers: Servers, results: Sequence[Series], index: int) -> dict[s
     # Workloads that differ only for Millrace share the peers' runs.
     runs: dict[tuple[str, Load], Figures] = {}
     for workload, group in report.by_workload(series for series in results if not series.failure).items():
-        first = index % len(group)
-        for series in group[first:] + group[:first]:
+        for series in turns(group, index):
             load = workload.load_for(series.system)
             key = (series.label, load)
             if key not in runs:
@@ -106,7 +86,7 @@ def record(series: Series, figures: Figures) -> None:
     print(f"{series.workload.name:17} {series.label:16} {outcome}", flush=True)
 
 
-def publish(results: Sequence[Series], versions: dict[str, str], options: argparse.Namespace) -> None:
+def publish(results: Sequence[Series], versions: dict[str, str], options: argparse.Namespace) -> Figures:
     settings = ["seconds", "warm_up_seconds", "jvm_warm_up_seconds", "rounds"]
     settings += ["kafka_partitions", "client_threads", "serve_arguments"]
     models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
@@ -121,10 +101,5 @@ def publish(results: Sequence[Series], versions: dict[str, str], options: argpar
     (options.results / "compare.json").write_text(json.dumps(document, indent=1) + "\n")
     (options.results / "compare.md").write_text(tables)
     (options.results / "compare.svg").write_text(plot.svg(results))
-    print(f"\n{json.dumps(document)}\n\n{tables}", flush=True)
-
-
-def positive(text: str) -> int:
-    if int(text) < 1:
-        raise argparse.ArgumentTypeError(f"{text} must be at least 1")
-    return int(text)
+    print(f"\n{tables}\ncompare.md, compare.json and compare.svg are in {options.results}")
+    return document

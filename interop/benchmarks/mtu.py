@@ -1,36 +1,28 @@
-"""Server CPU per GB pulled at MTU 1500, against loopback. Needs root and iproute2. Not part of `all`.
+"""Server CPU per GB pulled at MTU 1500, against loopback.
 
 The node runs in a network namespace of its own. The consumer runs in that namespace for loopback, and in
 a second one, across a veth pair, for MTU 1500. A veth pair passes segmentation offload through, as a
 network card does, and has no propagation delay.
 """
 
-import argparse
 import os
 import shlex
 import shutil
-from collections.abc import Mapping
-from statistics import median
+from collections.abc import Iterator
 
-from interop.checks.compare import positive
-from interop.comparison import report
-from interop.comparison.generator import Figures, generate, program, with_scheme
+from interop.benchmarks.comparison import report
+from interop.benchmarks.comparison.generator import generate, program, with_scheme
+from interop.benchmarks.runs import Figures, turns
 from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
 from interop.millrace import binary
 
-SUITES: set[str] = set()
 MTU = 1500
 # From the range that is reserved for benchmarks. The namespaces have no route to anything else.
 NODE_ADDRESS, CONSUMER_ADDRESS = "198.18.0.1", "198.18.0.2"
 LOOPBACK, VETH = "loopback", f"MTU {MTU}"
 
 
-def add_options(parser: argparse.ArgumentParser) -> None:
-    option = parser.add_argument_group("mtu").add_argument
-    option("--pull-mb", type=positive, default=1000, metavar="N", help="size of the stream; default: 1000")
-
-
-def check(context: Context) -> str:
+def measure(context: Context) -> Iterator[Figures]:
     options = context.options
     expect(os.geteuid() == 0 and shutil.which("ip"), "network namespaces need root and iproute2")
     millrace, directory, port = binary("release"), context.subdirectory("millrace"), free_port()
@@ -55,14 +47,14 @@ def check(context: Context) -> str:
     load("fill", options.transport[0], LOOPBACK)
     # Unmeasured, so that the first round does not pay for the node's work after the writes.
     load("pull", options.transport[0], LOOPBACK)
-    runs: dict[tuple[str, str], list[Figures]] = {
-        (transport, link): [] for transport in options.transport for link in (LOOPBACK, VETH)
-    }
-    for index in range(options.rounds):
-        for key in reversed(runs) if index % 2 else runs:
-            runs[key].append(load("pull", *key))
-    print(markdown(runs), flush=True)
-    return f"{options.pull_mb:,} MB per pull, {options.rounds} rounds"
+    paths = [(transport, link) for transport in options.transport for link in (LOOPBACK, VETH)]
+    runs = [
+        {"transport": transport, "link": link, **load("pull", transport, link)}
+        for index in range(options.rounds)
+        for transport, link in turns(paths, index)
+    ]
+    yield from runs
+    print(report.disturbances(runs))
 
 
 def connect_namespaces(context: Context) -> tuple[str, str]:
@@ -81,19 +73,3 @@ def connect_namespaces(context: Context) -> tuple[str, str]:
 
 def inside(namespace: str) -> list[Argument]:
     return ["ip", "netns", "exec", namespace]
-
-
-def markdown(runs: Mapping[tuple[str, str], list[Figures]]) -> str:
-    header = ["transport", "link", "server CPU s per GB", "times loopback", "main thread", "client", "MB/s"]
-    others = ("main_thread_cpu_s_per_gb", "client_cpu_s_per_gb", "mb_per_s")
-    cpu = {key: [figures["server_cpu_s_per_gb"] for figures in rounds] for key, rounds in runs.items()}
-    rows = []
-    for (transport, link), rounds in runs.items():
-        pairs = zip(cpu[transport, link], cpu[transport, LOOPBACK], strict=True)
-        ratios = [a / b for a, b in pairs if b and link != LOOPBACK]
-        medians = (report.number(median(figures[name] for figures in rounds)) for name in others)
-        rows.append(
-            [transport or "default", link, *map(report.spread, (cpu[transport, link], ratios)), *medians]
-        )
-    note = report.disturbances([figures for rounds in runs.values() for figures in rounds])
-    return f"{report.table(header, rows)}\n\n{note}".rstrip()

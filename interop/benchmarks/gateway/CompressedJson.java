@@ -7,7 +7,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * In each round, produces the lines of a file, consumes them, and prints the fields of bench_compression.Round.
+ * In each round, produces the lines of a file, consumes them, and prints the fields of compression.Round.
  * Then reads the first quarter of the rounds again, and prints the records a second.
  * Arguments: BOOTSTRAP TOPIC FILE SECONDS BROKER_PID [PRODUCER_SETTING=VALUE...].
  */

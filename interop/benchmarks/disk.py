@@ -11,9 +11,11 @@ Every part is short, since the machine may be shared: compare within one run onl
 import json
 import os
 from collections.abc import Iterable
+from functools import partial
 from subprocess import DEVNULL, Popen, check_output
 
-from benchmarks.harness import Context, Json
+from interop.benchmarks.runs import Figures, millrace_bench
+from interop.harness import Context
 
 READS = ("--rw=read", "--bs=1m", "--ioengine=io_uring", "--iodepth=4")
 CPU = "node_cpu_s client_cpu_s"
@@ -25,10 +27,10 @@ COSTS = (
 
 class Disk:
     def __init__(self, context: Context) -> None:
-        self.bench = context.bench
-        self.seconds = 1 if context.quick else int(os.environ.get("BENCH_SECONDS") or 5)
+        self.bench = partial(millrace_bench, context)
+        self.seconds = 1 if context.short else int(os.environ.get("BENCH_SECONDS") or 5)
         size, self.pull_bytes, self.pulls = (
-            (8 << 20, 8 << 20, 1) if context.quick else (512 << 20, 1 << 30, 5)
+            (8 << 20, 8 << 20, 1) if context.short else (512 << 20, 1 << 30, 5)
         )
         self.fio = [
             "fio",
@@ -38,7 +40,7 @@ class Disk:
             "--direct=1",
         ]
 
-    def measure(self) -> Json:
+    def measure(self) -> Figures:
         check_output([*self.fio, "--rw=write", "--bs=1m", "--end_fsync=1"])
         return {
             "cores": os.cpu_count(),
@@ -56,17 +58,17 @@ class Disk:
             "load_after": round(os.getloadavg()[0], 2),
         }
 
-    def fio_job(self, *options: str) -> Json:
+    def fio_job(self, *options: str) -> Figures:
         timed = (
             "--time_based",
             f"--runtime={self.seconds}",
             "--output-format=json",
             "--percentile_list=50:99",
         )
-        job: Json = json.loads(check_output([*self.fio, *timed, *options]))["jobs"][0]
+        job: Figures = json.loads(check_output([*self.fio, *timed, *options]))["jobs"][0]
         return job
 
-    def fio_sync(self, block: int) -> Json:
+    def fio_sync(self, block: int) -> Figures:
         """Sequential overwrites, each followed by fdatasync."""
         job = self.fio_job(
             "--rw=write", f"--bs={block}", "--ioengine=psync", "--fdatasync=1", "--overwrite=1"
@@ -75,13 +77,13 @@ class Disk:
         p50_us = round((write["50.000000"] + sync["50.000000"]) / 1000)
         return {"block_bytes": block, "p50_us": p50_us, "mb_per_s": round(job["write"]["bw_bytes"] / 1e6, 1)}
 
-    def fio_read(self) -> Json:
+    def fio_read(self) -> Figures:
         return {"mb_per_s": round(self.fio_job(*READS)["read"]["bw_bytes"] / 1e6, 1)}
 
-    def loaded(self, verb: str, clients: object, *options: object) -> list[Json]:
+    def loaded(self, verb: str, clients: object, *options: object) -> list[Figures]:
         return self.bench(verb, "--clients", clients, "--seconds", self.seconds, *options)
 
-    def latency(self, *options: object) -> Json:
+    def latency(self, *options: object) -> Figures:
         before, run, after = self.fio_sync(4096), self.loaded("append", 1, *options)[0], self.fio_sync(4096)
         fio_p50 = (before["p50_us"] + after["p50_us"]) / 2
         return {
@@ -94,7 +96,7 @@ class Disk:
             **pick(run["costs"], COSTS),
         }
 
-    def saturation(self, verb: str, clients: int) -> Json:
+    def saturation(self, verb: str, clients: int) -> Figures:
         # The flush size is only known after a first run.
         block = max(4096, round(self.loaded(verb, clients)[0]["costs"]["bytes_per_group"] / 4096) * 4096)
         before, run, after = self.fio_sync(block), self.loaded(verb, clients)[0], self.fio_sync(block)
@@ -114,21 +116,21 @@ class Disk:
             **pick(costs, COSTS),
         }
 
-    def tail(self) -> Json:
+    def tail(self) -> Figures:
         run = self.bench("tail", "--rate", 1000, "--seconds", self.seconds)[0]
         lag = {"behind_commit_p50_us": run["consumer_behind_commit_p50_us"], "goal": "at most 300 us"}
         return pick(run, "commit consumer call_late") | lag | pick(run["costs"], COSTS)
 
-    def pull(self, *options: str) -> Json:
+    def pull(self, *options: str) -> Figures:
         run = self.bench("pull", "--bytes", self.pull_bytes, *options)[0]
         rates = pick(run, "mb_per_s read_mb_per_s read_amplification restart_s seconds")
         return rates | pick(run["costs"], f"{CPU} node_threads")
 
-    def pull_from_memory(self) -> Json:
+    def pull_from_memory(self) -> Figures:
         # Twice the values' size leaves room for the headers.
         return self.pull("--knob", f"tail_bytes_max={2 * self.pull_bytes}")
 
-    def pull_beside_reads(self, mb_per_s: float) -> Json:
+    def pull_beside_reads(self, mb_per_s: float) -> Figures:
         command = [*self.fio, *READS, f"--rate={round(mb_per_s * 1e6)}", "--time_based", "--runtime=600"]
         with Popen(command, stdout=DEVNULL, stderr=DEVNULL) as reader:
             try:
@@ -136,7 +138,7 @@ class Disk:
             finally:
                 reader.terminate()
 
-    def catch_up(self) -> Json:
+    def catch_up(self) -> Figures:
         """Medians of fio's reads, of pulls from disk and of pulls from memory, which take turns.
 
         Reads cost CPU. So if the disk is faster than a pull from memory, the limit is a pull from memory
@@ -166,10 +168,10 @@ class Disk:
         return result
 
 
-def pick(figures: Json, names: str) -> Json:
+def pick(figures: Figures, names: str) -> Figures:
     return {name: figures[name] for name in names.split()}
 
 
-def median_run(runs: Iterable[Json]) -> Json:
+def median_run(runs: Iterable[Figures]) -> Figures:
     ordered = sorted(runs, key=lambda run: run["mb_per_s"])
     return ordered[len(ordered) // 2]

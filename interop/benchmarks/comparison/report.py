@@ -4,11 +4,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from statistics import median
 
-from interop.comparison.generator import Figures
-from interop.comparison.workloads import SYSTEMS, Workload
+from interop.benchmarks.comparison.workloads import SYSTEMS, Workload
+from interop.benchmarks.markdown import number, spread, table
+from interop.benchmarks.runs import Figures, medians
 
 # Above this share of the host's CPU in other processes, a run says little about the system.
 OTHER_CPU_SHARE_MAX = 0.2
+COST_COLUMNS = "p50 ms | p99 ms | p99.9 ms | server CPU | main thread | client CPU"
 LEGEND = (
     "Medians of the rounds, with ranges in parentheses. The ratio is the rate of the workload's first row "
     "divided by this row's, round by round. CPU is in µs per record or transaction, and latency is per "
@@ -42,26 +44,17 @@ def by_workload(results: Iterable[Series]) -> dict[Workload, list[Series]]:
 
 
 def markdown(results: Sequence[Series]) -> str:
-    header = ["workload", "system", "per second", "ratio", "p50 ms", "p99 ms", "p99.9 ms"]
-    header += ["server CPU", "main thread", "client CPU"]
-    rows: list[list[str]] = []
-    sweep_rows: list[list[str]] = []
+    rows = [f"workload | system | per second | ratio | {COST_COLUMNS}"]
+    sweep_rows = [f"{rows[0]} | MiB once connected | MiB after the run"]
     for workload, group in by_workload(results).items():
+        is_sweep = workload.group == "sweep"
         for series in group:
             row = [workload.title if series is group[0] else "", series.label, *cells(series, group[0])]
-            if workload.group != "sweep":
-                rows.append(row)
-            elif series.failure:
-                sweep_rows.append(row)
-            else:
-                memory = (number(median(series.values(name))) for name in ("connected_mib", "loaded_mib"))
-                sweep_rows.append([*row, *memory])
-    parts = [
-        table(header, rows),
-        table([*header, "MiB once connected", "MiB after the run"], sweep_rows),
-        LEGEND,
-        disturbances([figures for series in results for figures in series.rounds]),
-    ]
+            if is_sweep and not series.failure:
+                row += map(number, medians(series.rounds, "connected_mib loaded_mib"))
+            (sweep_rows if is_sweep else rows).append(" | ".join(row))
+    runs = [figures for series in results for figures in series.rounds]
+    parts = [table(rows).rstrip(), table(sweep_rows).rstrip(), LEGEND, disturbances(runs)]
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
@@ -85,10 +78,14 @@ def as_json(results: Sequence[Series]) -> list[dict[str, object]]:
 def cells(series: Series, first: Series) -> list[str]:
     if series.failure:
         return [series.failure]
-    names = ("p50_ms", "p99_ms", "p999_ms", "server_cpu_us", "main_thread_cpu_us", "client_cpu_us")
-    *latencies, server, main, client = (number(median(series.values(name))) for name in names)
-    main = main if series.system == "millrace" else ""
-    return [spread(series.values("rate")), spread(ratios(first, series)), *latencies, server, main, client]
+    costs = cost_cells(series.system, series.rounds)
+    return [spread(series.values("rate")), spread(ratios(first, series)), *costs]
+
+
+def cost_cells(system: str, rounds: Sequence[Figures]) -> list[str]:
+    names = "p50_ms p99_ms p999_ms server_cpu_us main_thread_cpu_us client_cpu_us"
+    *others, main, client = map(number, medians(rounds, names))
+    return [*others, main if system == "millrace" else "", client]
 
 
 def ratios(first: Series, other: Series) -> list[float]:
@@ -103,20 +100,3 @@ def disturbances(runs: Sequence[Figures]) -> str:
         f"In {count} of {len(runs)} runs, other work took over {OTHER_CPU_SHARE_MAX:.0%} of the host's CPU."
     )
     return text if count else ""
-
-
-def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """The first two columns are text, and the others numbers."""
-    rule = ["---", "---", *["--:"] * (len(header) - 2)]
-    padded = ([*row, *[""] * (len(header) - len(row))] for row in (header, rule, *rows))
-    return "\n".join(f"| {' | '.join(row)} |" for row in padded) if rows else ""
-
-
-def spread(values: Sequence[float]) -> str:
-    if len(values) < 2:
-        return "".join(map(number, values))
-    return f"{number(median(values))} ({number(min(values))} to {number(max(values))})"
-
-
-def number(value: float) -> str:
-    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"

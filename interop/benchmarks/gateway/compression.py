@@ -1,12 +1,12 @@
-"""JSON that the producer compresses with zstd, on both brokers, and Millrace's memory. Not part of `all`.
+"""JSON that the producer compresses with zstd, on both brokers, and Millrace's memory.
 
 Kafka does not fsync. Its disk bytes are its segments; Millrace's are what its commits wrote, with padding.
 """
 
 import json
 import random
-import shutil
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -14,15 +14,15 @@ from typing import NamedTuple
 from kafka.record.memory_records import MemoryRecords
 
 from interop.apache import Kafka, java
-from interop.checks.bench import BROKER_JVM, CLIENT_JVM, mib, row, start_millrace
-from interop.harness import HANG_SECONDS, Context, expect, report_figures, run
+from interop.benchmarks.gateway import CLIENT_JVM, MILLRACE, broker_names, new_broker
+from interop.benchmarks.runs import Figures
+from interop.harness import HANG_SECONDS, Context, expect, run
 from interop.wire import Connection, Record, encode, succeeded
 
-SUITES: set[str] = set()
 TOPIC = "events"
 PRODUCER = ("acks=all", "compression.type=zstd", "batch.size=131072", "linger.ms=10")
 # With Millrace, only the client's JVM needs it.
-WARM_UP_SECONDS = {"Millrace": 20, "Kafka": 60}
+WARM_UP_SECONDS = {MILLRACE: 20, "Kafka": 60}
 MEASURED_SECONDS = 12
 # The number and the size of the records in a batch of 20 to 30 MiB.
 SHAPES = ((30, 1 << 20), (200_000, 100))
@@ -40,27 +40,18 @@ class Round(NamedTuple):
     fetched_bytes: float
 
 
-def check(context: Context) -> str:
+def measure(context: Context) -> Iterator[Figures]:
     count, file = context.options.records or (5000 if context.short else 400_000), context.directory / TOPIC
     generator = random.Random(0)
     size = file.write_text("".join(f"{event(generator, number)}\n" for number in range(count)))
-    row(
-        "per record",
-        "disk bytes",
-        "fetched bytes",
-        "produced/s",
-        "consumed/s",
-        "old consumed/s",
-        "produce CPU us",
-        "consume CPU us",
-    )
-    ours = measure(context, "Millrace", file, count)
-    if not context.options.millrace_only:
-        theirs = measure(context, "Kafka", file, count)
-        row("Millrace / Kafka", *(f"{ours[name] / theirs[name]:.2f}x" for name in ours))
-    peak = max(memory(context, *shape) for shape in SHAPES)
-    expect(peak <= LIMIT_MIB, f"memory grew by {peak:.0f} MiB, above the stated {LIMIT_MIB} MiB")
-    return f"events of {size // count} bytes; memory grew by {peak:.0f} of the stated {LIMIT_MIB} MiB"
+    print(f"events of {size // count} bytes")
+    for name in broker_names(context, ["Kafka"]):
+        yield measure_broker(context, name, file, count)
+    for shape in SHAPES:
+        figures = memory(context, *shape)
+        yield figures
+        peak = figures["peak_mib"]
+        expect(peak <= LIMIT_MIB, f"memory grew by {peak:.0f} MiB, above the stated {LIMIT_MIB} MiB")
 
 
 def event(generator: random.Random, number: int) -> str:
@@ -88,11 +79,9 @@ def event(generator: random.Random, number: int) -> str:
     )
 
 
-def measure(parent: Context, name: str, file: Path, count: int) -> dict[str, float]:
+def measure_broker(parent: Context, name: str, file: Path, count: int) -> Figures:
     warm_up, seconds = (0, 2) if parent.short else (WARM_UP_SECONDS[name], MEASURED_SECONDS)
-    with Context(parent.subdirectory("measurement"), parent.options) as context:
-        broker = Kafka(context, BROKER_JVM) if name == "Kafka" else start_millrace(context)
-        server = broker.server if isinstance(broker, Kafka) else broker.servers[1]
+    with new_broker(parent, name) as (context, broker, server):
         context.enter_context(Connection(broker.bootstrap)).create_ready_topic(TOPIC)
         output = run(
             *java(str(Path(__file__).with_name("CompressedJson.java")), CLIENT_JVM),
@@ -103,13 +92,13 @@ def measure(parent: Context, name: str, file: Path, count: int) -> dict[str, flo
             disk = sum(segment.stat().st_size for segment in context.directory.rglob(f"{TOPIC}-0/*.log"))
         else:
             disk = json.loads(broker.cli("status", "-o", "json"))["disk"]["log"]["bytes_written"]
-    shutil.rmtree(context.directory)
     *lines, catch_up_rate = output.splitlines()
     rounds = [Round(*json.loads(line)) for line in lines]
     measured = [one for one in rounds if one.started >= warm_up]
     expect(measured, f"{name}: a round took over {seconds} s; lower --records")
     per_record = Round(*(sum(column) / len(measured) / count for column in zip(*measured, strict=True)))
-    figures = dict(
+    return dict(
+        broker=name,
         disk_bytes=disk / len(rounds) / count,
         fetched_bytes=per_record.fetched_bytes,
         produce_rate=1 / per_record.produce_seconds,
@@ -118,12 +107,9 @@ def measure(parent: Context, name: str, file: Path, count: int) -> dict[str, flo
         produce_cpu_us=1e6 * per_record.produce_cpu,
         consume_cpu_us=1e6 * per_record.consume_cpu,
     )
-    row(name, *(f"{figure:,.2f}" for figure in figures.values()))
-    report_figures(broker=name, **figures)
-    return figures
 
 
-def memory(parent: Context, count: int, size: int) -> float:
+def memory(parent: Context, count: int, size: int) -> Figures:
     """The MiB by which a new node grows when each client writes a batch of zeros and reads it."""
     batch, clients = encode([Record(None, bytes(size))] * count, "zstd"), 2 if parent.short else 32
 
@@ -138,17 +124,12 @@ def memory(parent: Context, count: int, size: int) -> float:
             fetched = connection.fetch(TOPIC, partition, offset, max_wait_ms=500)["records"]
             offset = max((part.next_offset for part in MemoryRecords(bytes(fetched or b""))), default=offset)
 
-    with (
-        Context(parent.subdirectory("memory"), parent.options) as context,
-        ThreadPoolExecutor(clients) as pool,
-    ):
-        node = start_millrace(context)
+    with new_broker(parent, MILLRACE) as (context, node, server), ThreadPoolExecutor(clients) as pool:
         connections = [context.enter_context(Connection(node.bootstrap)) for _ in range(clients)]
         connections[0].create_ready_topic(TOPIC, clients)
-        idle, peaks = mib(node.servers[1], "VmRSS"), []
-        for phase in (produce, fetch):
+        idle = server.memory_mib("VmRSS")
+        figures: Figures = {"records": count}
+        for name, phase in (("produce_mib", produce), ("peak_mib", fetch)):
             list(pool.map(phase, connections, range(clients)))
-            peaks.append(mib(node.servers[1], "VmHWM") - idle)
-            print(f"{phase.__name__} {clients} batches of {count:,} records: {peaks[-1]:.0f} MiB")
-    report_figures(records=count, produce_mib=peaks[0], peak_mib=peaks[1])
-    return peaks[1]
+            figures[name] = server.memory_mib("VmHWM") - idle
+    return figures

@@ -3,17 +3,17 @@
 import json
 import os
 import shutil
+from collections.abc import Iterator
 
 from interop.api.programs import go_program
-from interop.checks.bench import cpu_seconds
-from interop.harness import HOST, Context, Server, expect, free_port, report_figures, run
+from interop.benchmarks.runs import Figures, turns
+from interop.harness import HOST, Context, Server, cpu_seconds, expect, free_port, run
 from interop.millrace import Millrace
 
-SUITES: set[str] = set()
 CALLERS = (1, 64, 256)
 
 
-def check(context: Context) -> str:
+def measure(context: Context) -> Iterator[Figures]:
     program = go_program("interop/api/go/bench")
     node = Millrace(context, profile="release", gateway=False, api=True)
     ours = node.servers[1], node.api[1]
@@ -22,16 +22,14 @@ def check(context: Context) -> str:
     rounds, duration = (1, "200ms") if context.short else (3, "2s")
     for number in range(rounds):
         for callers in CALLERS:
-            # Each system goes first once.
-            for system, server, address in systems[number:] + systems[:number]:
-                before, client_before = cpu_seconds(server), children_cpu_seconds()
+            for system, server, address in turns(systems, number):
+                before = cpu_seconds(server.process)
+                client_before = children_cpu_seconds()
                 options = ("-system", system, "-address", address, "-callers", callers, "-duration", duration)
                 figures = json.loads(run(*program, *options))
-                cpu_us = (cpu_seconds(server) - before) * 1e6 / figures["calls"]
+                cpu_us = (cpu_seconds(server.process) - before) * 1e6 / figures["calls"]
                 figures["client_cpu_us"] = (children_cpu_seconds() - client_before) * 1e6 / figures["calls"]
-                report_figures(system=system, callers=callers, cpu_us=cpu_us, etcd=version, **figures)
-                print(f"     {system}, {callers} callers: {figures['rate']:,.0f} a second", flush=True)
-    return f"beside etcd {version}"
+                yield dict(system=system, callers=callers, cpu_us=cpu_us, etcd=version, **figures)
 
 
 def children_cpu_seconds() -> float:

@@ -1,0 +1,1 @@
+"""The parts of the `compare` and `mtu` benchmarks."""
