@@ -1,4 +1,4 @@
-"""Runs the book's tutorial: PostgreSQL, `millrace ingest`, Flink SQL and a result topic."""
+"""Runs the book's tutorial: PostgreSQL, `millrace ingest`, Flink SQL and a result table."""
 
 import argparse
 import json
@@ -7,13 +7,17 @@ import shlex
 import time
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
+from typing import Any
 
 from interop.engines.flink import FlinkJob
 from interop.engines.postgres import Postgres
-from interop.engines.topics import Results
 from interop.harness import ROOT, Context, Server, expect
+from interop.install import slowly
 
-PAGE = ROOT / "docs/src/tutorial.md"
+PAGE = ROOT / "docs/src/guide/flink.md"
+# Stands for the cluster in the page's script.
+API = "127.0.0.1:7080"
 REVENUE = """
     SELECT json_object_agg(country, revenue) FROM (
         SELECT country, count(*) AS orders, sum(amount) AS total
@@ -38,36 +42,55 @@ def check(context: Context) -> str:
     job.database.sql(tables)
     say("2. Ingest them into public.customers and public.orders\n")
     job.ingest(context)
-    say(f"3. Start the Flink job (the first run downloads Flink)\n\n{script}")
-    job.submit(context, script)
+    say(f"3. Start the Flink job (the first run downloads Flink and builds the connector)\n\n{script}")
+    jar = Path(slowly(ROOT / "scripts/java", "build").strip())
+    job.submit(context, script.replace(API, ";".join(job.cluster.api.values())), jar)
     expect(job.show_revenue() in page, f"step 3: {PAGE.name} shows another result")
-    say(f"4. Change rows\n\n{changes}")
+    say(f"4. Change two tables in one transaction\n\n{changes}")
+    before = len(job.records())
     job.database.sql(changes)
     expect(job.show_revenue() in page, f"step 4: {PAGE.name} shows another result")
+    commits = {(record["version"], record["index"]) for record in job.records()[before:]}
+    expect(len(commits) == 1, f"step 4: the result changed in {len(commits)} commits")
 
     say("5. Kill Flink and a node while new orders arrive, and restart them\n")
-    before = job.revenue.count
+    before = len(job.records())
     job.pause_at_work()
     job.crash(1)
     job.show_revenue()
-    added = job.revenue.count - before
-    expect(added == job.chunks, f"{job.chunks} orders added {added} results")
+    added = orders_added(job.records(), before)
+    expect(added == job.chunks, f"{job.chunks} orders added {added} to the results")
     if context.options.keep_running:
         job.keep_running()
-    return f"revenue equals PostgreSQL's; {job.chunks} orders added {added} results over the kills"
+    return f"revenue equals PostgreSQL's; each of {job.chunks} orders was counted once over the kills"
+
+
+def rows(records: list[dict[str, Any]]) -> dict[str, Any]:
+    last = {record["key"]: record for record in records}
+    return {key: json.loads(record["value"]) for key, record in last.items() if record["op"] == "put"}
+
+
+def orders_added(records: list[dict[str, Any]], start: int) -> int:
+    """Each record from `start` on must raise its country's count: one that is written again does not."""
+    counts = {country: row["orders"] for country, row in rows(records[:start]).items()}
+    before = sum(counts.values())
+    for record in records[start:]:
+        count = json.loads(record["value"])["orders"]
+        expect(count > counts[record["key"]], f"{record} repeats an earlier result")
+        counts[record["key"]] = count
+    return int(sum(counts.values()) - before)
 
 
 class Shop(FlinkJob):
     def __init__(self, context: Context) -> None:
         self.database = Postgres(context)
-        super().__init__(context)
-        self.revenue = Results(context, self.cluster, "revenue", partitions=1)
+        super().__init__(context, api=True)
 
     def ingest(self, context: Context) -> None:
-        options = ("--source", "shop", "--format", "debezium", "--password-file", self.database.password_file)
+        options = ("--source", "shop", "--password-file", self.database.password_file)
         command = self.cluster.command("ingest", "postgres", self.database.url, *options)
         self.ingester = Server(context, context.directory / "ingester.log", *command)
-        # Flink fails on a topic that does not exist.
+        # Flink fails on a stream that does not exist.
         self.ingester.wait_until(
             "both streams", lambda: self.cluster.cli("stream", "list").count("public.") == 2
         )
@@ -75,14 +98,22 @@ class Shop(FlinkJob):
     def feed(self, chunk: int) -> None:
         self.database.sql(f"INSERT INTO orders (customer, amount) VALUES ({chunk % 3 + 1}, {chunk}.99)")
 
+    def records(self) -> list[dict[str, Any]]:
+        """All changes of the result. The table stays too small to be compacted."""
+        return [json.loads(line) for line in self.cluster.cli("pull", "revenue", "-o", "json").splitlines()]
+
     def caught_up(self) -> bool:
-        return bool(self.revenue.latest() == json.loads(self.database.sql(REVENUE)))
+        return bool(rows(self.records()) == json.loads(self.database.sql(REVENUE)))
+
+    def unfinished(self) -> list[str]:
+        return [] if self.caught_up() else ["uncommitted output"]
 
     def show_revenue(self) -> str:
-        self.wait("PostgreSQL's result in the topic", self.caught_up, pause=1)
-        rows = (json.dumps(row, separators=(",", ":")) for _, row in sorted(self.revenue.latest().items()))
-        text = "".join(f"    {row}\n" for row in rows)
-        say(f"The topic revenue has the same rows as the query in PostgreSQL:\n\n{text}")
+        self.wait("the sink's table", lambda: "revenue" in self.cluster.cli("stream", "list"), pause=1)
+        self.wait("PostgreSQL's result in the table", self.caught_up, pause=1)
+        lines = (json.dumps(row, separators=(",", ":")) for _, row in sorted(rows(self.records()).items()))
+        text = "".join(f"    {line}\n" for line in lines)
+        say(f"The table revenue has the same rows as the query in PostgreSQL:\n\n{text}")
         return text
 
     def keep_running(self) -> None:

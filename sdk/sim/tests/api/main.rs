@@ -27,7 +27,9 @@ fn a_timeout_passes_in_virtual_time() {
 
 #[test]
 fn the_book_shows_the_compiled_code() {
-    let page = include_str!("../../../../docs/src/testing.md").replace("\r\n", "\n");
+    let guide = include_str!("../../../../docs/src/guide/testing.md");
+    let reference = include_str!("../../../../docs/src/testing.md");
+    let page = [guide, reference].concat().replace("\r\n", "\n");
     let sources = [include_str!("orders.rs"), include_str!("forced.rs")];
     let sources = sources.map(|source| source.replace("\r\n", "\n"));
     let blocks = page.split("```rust\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
