@@ -7,8 +7,28 @@ from mypy import api as mypy
 
 from conftest import output
 
-PAGE = Path(__file__).parents[3] / "docs/src/python.md"
-PROGRAM = "\n".join(re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
+ROOT = Path(__file__).parents[3]
+
+
+def examples(page):
+    text = (ROOT / page).read_text()
+    return "\n".join(re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
+
+
+PROGRAM = examples("docs/src/python.md")
+
+
+def test_the_readme_books_once(python):
+    program = f"""
+import millrace
+db = millrace.connect(dir="./data")
+seats = db.table("readme-seats")
+bookings = db.stream("readme-bookings")
+{examples("README.md")}
+db.run(book)
+print([[record.value for record in batch.records] for batch in db.pull([seats, bookings])])
+"""
+    assert output(python(program)) == "[[b'order 7', b'order 7 has 12A']]\n"
 
 
 def test_examples_print_what_they_say(python):
