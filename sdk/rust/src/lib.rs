@@ -62,7 +62,9 @@ pub use table::Table;
 pub use transaction::Transaction;
 
 #[cfg(doctest)]
-#[doc = concat!(include_str!("../../../docs/src/tables.md"), include_str!("../../../docs/src/feeds.md"))]
+#[doc = include_str!("../../../docs/src/guide/transactions.md")]
+#[doc = include_str!("../../../docs/src/guide/consuming.md")]
+#[doc = include_str!("../../../docs/src/feeds.md")]
 struct BookExamples;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
