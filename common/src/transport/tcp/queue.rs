@@ -230,7 +230,7 @@ mod loom_tests {
             let queue = Arc::new(Queue::new(2));
             let closed = spawn(&queue, |queue| queue.close("closed"));
             let drained = spawn(&queue, |queue| queue.drain("drained"));
-            assert_eq!(send(&queue, usize::MAX), []);
+            assert!(send(&queue, usize::MAX).is_empty());
             closed.join().unwrap();
             drained.join().unwrap();
             assert_eq!(queue.state(), State::Closed("closed"));
