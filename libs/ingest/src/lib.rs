@@ -13,9 +13,11 @@
 
 pub mod capture;
 mod change;
+mod checkpoint;
 mod encode;
 mod fingerprint;
 mod follow;
+mod gtid;
 mod history;
 mod identity;
 pub mod import;

@@ -15,7 +15,7 @@ use common::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::live::Checkpoint;
+use crate::checkpoint::Checkpoint;
 use crate::lsn::Lsn;
 
 /// The format of a live source's position, and the newest one.

@@ -8,8 +8,8 @@ use anyhow::{Error, Result};
 use common::{Code, Refusal};
 use serde::{Deserialize, Serialize};
 
-use super::checkpoint::{Checkpoint, Header, Point};
 use crate::change::TableName;
+use crate::checkpoint::{Checkpoint, Header, Point};
 use crate::keyed::{Image, KeyedChange};
 
 const RESNAPSHOT: &str =

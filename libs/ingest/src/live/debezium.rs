@@ -3,11 +3,11 @@
 use common::record::Record;
 use serde_json::json;
 
-use super::checkpoint::{Header, Point};
 use super::database::{BinlogPosition, Origin};
 use super::metrics::now_us;
 use super::values::Json;
 use crate::change::TableName;
+use crate::checkpoint::{Header, Point};
 use crate::keyed::{Image, KeyedChange};
 use crate::lsn::Lsn;
 

@@ -9,7 +9,6 @@
 //! stream. That serves the first run, an interrupted snapshot, a new table, and every change that the
 //! database does not log as rows.
 
-mod checkpoint;
 mod coalesce;
 mod database;
 mod debezium;
@@ -35,7 +34,6 @@ use anyhow::Result;
 use client::async_client::Client;
 use common::Code;
 
-pub(crate) use self::checkpoint::Checkpoint;
 use self::database::{Database, is_interruption};
 pub use self::filter::TableFilter;
 pub use self::metrics::{Metrics, Progress};

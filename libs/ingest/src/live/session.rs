@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use common::Code;
 
-use super::checkpoint::Point;
 use super::database::{Database, Definition, Table};
 use super::errors::refuse;
 use super::options::{Format, Options};
 use super::sink::Sink;
 use super::state::TableState;
 use crate::change::TableName;
+use crate::checkpoint::Point;
 use crate::keyed::KeyedChange;
 
 /// Tables that one error lists.

@@ -17,11 +17,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::checkpoint::Header;
 use super::database::{Definition, Origin, Relation};
 use super::errors::refuse;
 use super::options::{Format, Options};
 use crate::change::TableName;
+use crate::checkpoint::Header;
 use crate::history::history_stream;
 use crate::ingester::OWNER_KEY;
 use crate::position::position_stream;

@@ -15,7 +15,7 @@ use mysql_common::packets::{ComBinlogDump, ComBinlogDumpGtid, Sid};
 use super::binlog::{Decoder, HEADER_BYTES, kind};
 use super::connection::{Connection, OK, serialize};
 use super::source::MysqlSource;
-use crate::live::checkpoint::{Checkpoint, Point};
+use crate::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, interrupted, unexpected};
 use crate::live::socket::{MESSAGE_BYTES_MAX, Reader};
 

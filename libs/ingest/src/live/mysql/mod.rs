@@ -5,7 +5,6 @@ mod catalog;
 mod charset;
 mod connection;
 mod feed;
-mod gtid;
 mod json;
 mod rows;
 mod source;
@@ -24,11 +23,9 @@ use self::catalog::Server;
 use self::charset::Charset;
 use self::connection::{Connection, quote};
 use self::feed::BinlogFeed;
-pub(super) use self::gtid::{Domains, GtidSet};
 pub use self::source::MysqlSource;
 use self::types::Selected;
 use super::Metrics;
-use super::checkpoint::{Checkpoint, Point};
 use super::database::{
     Database, Origin, Synced, Table, diverged, has_code, interrupted, unexpected,
 };
@@ -36,6 +33,7 @@ use super::options::{Format, Options};
 use super::socket::{Reader, within};
 use super::values::{Shape, Values};
 use crate::change::TableName;
+use crate::checkpoint::{Checkpoint, Point};
 use crate::keyed::Image;
 
 /// MySQL sends a transaction just before it counts it as executed.

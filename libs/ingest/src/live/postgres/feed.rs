@@ -13,7 +13,7 @@ use postgres_protocol::message::frontend;
 use super::connection::Connection;
 use super::pgoutput::{Decoder, EPOCH_US};
 use super::server::{FAILOVER_VERSION, parse_point};
-use crate::live::checkpoint::{Checkpoint, Point};
+use crate::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, diverged, history_lost, interrupted, unexpected};
 use crate::live::metrics::now_us;
 use crate::live::socket::{Reader, within};

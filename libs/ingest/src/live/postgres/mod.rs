@@ -25,7 +25,6 @@ use self::pgoutput::Decoder;
 use self::server::{FAILOVER_VERSION, GENERATED_VERSION, parse_point};
 use self::snapshot::Blockers;
 use super::Metrics;
-use super::checkpoint::{Checkpoint, Header, Point};
 use super::database::{
     Database, Definition, Origin, Synced, Table, history_lost, interrupted, unexpected,
 };
@@ -34,6 +33,7 @@ use super::options::{Format, Options};
 use super::socket::{Reader, SILENCE_MAX, reporting, within};
 use super::values::{Shape, Values};
 use crate::change::TableName;
+use crate::checkpoint::{Checkpoint, Header, Point};
 use crate::keyed::Image;
 
 const NAME_BYTES_MAX: usize = 63;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::live::checkpoint::Point;
+use crate::checkpoint::Point;
 use crate::live::database::unexpected;
 use crate::lsn::Lsn;
 

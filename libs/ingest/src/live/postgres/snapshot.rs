@@ -12,7 +12,7 @@ use common::Code;
 
 use super::connection::Connection;
 use super::server::parse_point;
-use crate::live::checkpoint::Point;
+use crate::checkpoint::Point;
 use crate::live::database::has_code;
 use crate::live::socket::{REPORT_INTERVAL, reporting};
 

@@ -12,7 +12,7 @@ use common::StreamId;
 use common::record::Record;
 
 use crate::change::TableName;
-use crate::live::checkpoint::{Checkpoint, Header, Part, Point};
+use crate::checkpoint::{Checkpoint, Header, Part, Point};
 use crate::live::database::{missing, unexpected};
 use crate::live::state::transaction_record;
 

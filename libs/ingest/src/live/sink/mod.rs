@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
 use super::Metrics;
-use super::checkpoint::Checkpoint;
 use super::database::{BinlogPosition, Synced};
 use super::debezium::{Envelopes, Logged};
 use super::metrics::now_us;
@@ -24,6 +23,7 @@ use super::reconcile::FILE_ERROR;
 use super::row_index::RowIndex;
 use super::state::{self, Settings, TableState, state_stream, table_record};
 use crate::change::TableName;
+use crate::checkpoint::Checkpoint;
 use crate::ingester::Ingester;
 use crate::keyed::KeyedChange;
 use crate::pipeline::Pipeline;

@@ -4,27 +4,27 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::mysql::{Domains, GtidSet};
 use crate::change::TableName;
+use crate::gtid::{Domains, GtidSet};
 use crate::lsn::Lsn;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     /// All transactions before this point are in the log.
-    pub(super) at: Point,
+    pub(crate) at: Point,
     /// The last of them. Reading it again shows whether the database still has the same history.
-    pub(super) last: Option<Header>,
+    pub(crate) last: Option<Header>,
     /// The next transaction, if some of it is in the log.
-    pub(super) part: Option<Part>,
+    pub(crate) part: Option<Part>,
     /// Where PostgreSQL's slot began. A slot before this point comes from a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) slot_start: Option<Point>,
+    pub(crate) slot_start: Option<Point>,
 }
 
 /// A point between two transactions of the database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Point {
+pub(crate) enum Point {
     Lsn(Lsn),
     Gtids(GtidSet),
     Mariadb(Domains),
@@ -32,30 +32,30 @@ pub(super) enum Point {
 
 /// Identifies a transaction of the database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Header {
+pub(crate) struct Header {
     /// The point just before its commit.
-    pub(super) from: Point,
+    pub(crate) from: Point,
     /// The xid or GTID.
-    pub(super) id: String,
-    pub(super) time_us: i64,
+    pub(crate) id: String,
+    pub(crate) time_us: i64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Part {
-    pub(super) transaction: Header,
+pub(crate) struct Part {
+    pub(crate) transaction: Header,
     /// The number of stored changes. It is kept by table, because a later run may select other tables.
-    pub(super) changes: Vec<(TableName, u64)>,
+    pub(crate) changes: Vec<(TableName, u64)>,
 }
 
 impl Checkpoint {
-    pub(super) const fn at(at: Point) -> Self {
+    pub(crate) const fn at(at: Point) -> Self {
         Self { at, last: None, part: None, slot_start: None }
     }
 }
 
 impl Point {
     /// What `other` has and this point lacks: bytes of WAL, or transactions.
-    pub(super) fn distance_to(&self, other: &Self) -> u64 {
+    pub(crate) fn distance_to(&self, other: &Self) -> u64 {
         match (self, other) {
             (Self::Lsn(own), Self::Lsn(other)) => other.0.saturating_sub(own.0),
             (Self::Gtids(own), Self::Gtids(other)) => own.distance_to(other),
@@ -64,7 +64,7 @@ impl Point {
         }
     }
 
-    pub(super) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         self.distance_to(other) == 0
     }
 }

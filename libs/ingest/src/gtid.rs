@@ -10,15 +10,15 @@ const INVALID: &str = "an invalid GTID position";
 /// MySQL's `UUID:1-5:8,UUID:TAG:1-2`: sorted, inclusive ranges for each UUID, or UUID and tag.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(in crate::live) struct GtidSet(BTreeMap<String, Vec<(u64, u64)>>);
+pub(crate) struct GtidSet(BTreeMap<String, Vec<(u64, u64)>>);
 
 /// MariaDB's `DOMAIN-SERVER-SEQUENCE,..`: the last server and sequence number of each domain.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(in crate::live) struct Domains(pub(super) BTreeMap<u64, (u64, u64)>);
+pub(crate) struct Domains(pub(crate) BTreeMap<u64, (u64, u64)>);
 
 impl GtidSet {
-    pub(super) fn insert(&mut self, origin: String, range: (u64, u64)) {
+    pub(crate) fn insert(&mut self, origin: String, range: (u64, u64)) {
         let ranges = self.0.entry(origin).or_default();
         ranges.insert(ranges.partition_point(|other| *other < range), range);
         ranges.dedup_by(|next, kept| {
@@ -31,7 +31,7 @@ impl GtidSet {
     }
 
     /// For each origin, the set without that origin's last transaction.
-    pub(super) fn predecessors(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn predecessors(&self) -> impl Iterator<Item = Self> {
         self.0.keys().map(|origin| {
             let mut set = self.clone();
             let mut ranges = set.0.remove(origin).unwrap_or_default();
@@ -43,7 +43,7 @@ impl GtidSet {
     }
 
     /// The number of transactions that only `other` has.
-    pub(in crate::live) fn distance_to(&self, other: &Self) -> u64 {
+    pub(crate) fn distance_to(&self, other: &Self) -> u64 {
         let size = |first: u64, last: u64| last.saturating_add(1).saturating_sub(first);
         let ranges =
             other.0.iter().flat_map(|(origin, ranges)| ranges.iter().map(move |it| (origin, *it)));
@@ -57,7 +57,7 @@ impl GtidSet {
 
 impl Domains {
     /// For each domain, the position before its last transaction if the same server wrote the one before.
-    pub(super) fn predecessors(&self) -> impl Iterator<Item = Self> {
+    pub(crate) fn predecessors(&self) -> impl Iterator<Item = Self> {
         self.0.iter().map(|(&domain, &(server, sequence))| {
             let mut domains = self.0.clone();
             domains.insert(domain, (server, sequence.saturating_sub(1)));
@@ -66,7 +66,7 @@ impl Domains {
         })
     }
 
-    pub(in crate::live) fn distance_to(&self, other: &Self) -> u64 {
+    pub(crate) fn distance_to(&self, other: &Self) -> u64 {
         let own = |domain| self.0.get(domain).map_or(0, |(_, sequence)| *sequence);
         let missing =
             other.0.iter().map(|(domain, (_, sequence))| sequence.saturating_sub(own(domain)));
