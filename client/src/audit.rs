@@ -2,8 +2,8 @@
 
 use common::{Code, StreamId, Version};
 
-use crate::handle::{SessionHandle, unexpected_answer};
-use crate::session::Answer;
+use crate::handle::{SessionHandle, unexpected_response};
+use crate::session::Response;
 use crate::{Error, PullFrom, TrimState};
 
 /// Pulls in a row that may be refused as trimmed while the stream's description shows no new trim.
@@ -69,9 +69,9 @@ impl SessionHandle {
     /// # Errors
     /// [`Code::TimedOut`] unless every replica has persisted the trim in time.
     pub async fn trim_audit(&self, through: Version) -> Result<TrimState, Error> {
-        match self.call(move |session, cx, call| session.trim_audit(cx, call, through)).await? {
-            Answer::Trimmed(state) => Ok(state),
-            other => Err(unexpected_answer(&other)),
+        match self.request(move |session, cx, call| session.trim_audit(cx, call, through)).await? {
+            Response::Trimmed(state) => Ok(state),
+            other => Err(unexpected_response(&other)),
         }
     }
 }

@@ -17,19 +17,19 @@ use common::retention::{Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
-use crate::session::{Answer, CallId, PullerId, RowsSlot, Session};
+use crate::session::{CallId, PullerId, Response, Session};
 use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
 
-macro_rules! expect_answer {
-    ($answer:expr, $variant:path) => {
-        match $answer {
+macro_rules! expect_response {
+    ($response:expr, $variant:path) => {
+        match $response {
             $variant(value) => Ok(value),
-            other => Err($crate::handle::unexpected_answer(&other)),
+            other => Err($crate::handle::unexpected_response(&other)),
         }
     };
 }
 #[cfg(feature = "face")]
-pub(crate) use expect_answer;
+pub(crate) use expect_response;
 
 /// Sends calls to a session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ type Work = dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> +
 /// Receives the result of a call.
 #[derive(Debug)]
 pub struct Responder {
-    result: oneshot::Sender<Result<Answer, Error>>,
+    result: oneshot::Sender<Result<Response, Error>>,
     #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client closes"))]
     on_close: OnClose,
 }
@@ -60,7 +60,7 @@ pub(crate) enum OnClose {
 }
 
 /// The result of a started call. It is cancelled if the shell stops first.
-pub(crate) type PendingCall = oneshot::Receiver<Result<Answer, Error>>;
+pub(crate) type PendingCall = oneshot::Receiver<Result<Response, Error>>;
 
 /// An open puller, closed on drop.
 #[derive(Debug)]
@@ -82,10 +82,10 @@ impl SessionHandle {
     }
 
     /// Starts any call of the session, and waits for its result.
-    pub async fn call(
+    pub(crate) async fn request(
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
-    ) -> Result<Answer, Error> {
+    ) -> Result<Response, Error> {
         self.start(OnClose::Abandon, start).await.map_err(|_| closed_while_waiting())?
     }
 
@@ -103,13 +103,14 @@ impl SessionHandle {
 
     /// See [`Session::commit`].
     pub async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
-        let answer = self.call(|session, cx, call| session.commit(cx, call, transaction)).await?;
-        expect_answer!(answer, Answer::Committed)
+        let response =
+            self.request(|session, cx, call| session.commit(cx, call, transaction)).await?;
+        expect_response!(response, Response::Committed)
     }
 
     /// See [`Session::read_version_shared`].
     pub async fn read_version(&self) -> Result<Version, Error> {
-        expect_answer!(self.call(Session::read_version_shared).await?, Answer::ReadVersion)
+        expect_response!(self.request(Session::read_version_shared).await?, Response::ReadVersion)
     }
 
     /// See [`Session::describe_at`].
@@ -118,9 +119,9 @@ impl SessionHandle {
         streams: Vec<StreamId>,
         version: Version,
     ) -> Result<Vec<StreamState>, Error> {
-        let answer =
-            self.call(move |session, cx, call| session.describe_at(cx, call, streams, version));
-        expect_answer!(answer.await?, Answer::Described)
+        let response =
+            self.request(move |session, cx, call| session.describe_at(cx, call, streams, version));
+        expect_response!(response.await?, Response::Described)
     }
 
     /// Like [`SessionHandle::describe_at`], but asks this replica of each stream, modulo their number.
@@ -131,36 +132,35 @@ impl SessionHandle {
         version: Version,
         replica: usize,
     ) -> Result<Vec<StreamState>, Error> {
-        let answer = self.call(move |session, cx, call| {
+        let response = self.request(move |session, cx, call| {
             session.describe_replica(cx, call, streams, version, Some(replica))
         });
-        expect_answer!(answer.await?, Answer::Described)
+        expect_response!(response.await?, Response::Described)
     }
 
     /// See [`Session::find_place`].
     pub async fn locate(&self, stream: StreamId, place: Place) -> Result<(Version, Offset), Error> {
         match self
-            .call(move |session, cx, call| session.find_place(cx, call, stream, place))
+            .request(move |session, cx, call| session.find_place(cx, call, stream, place))
             .await?
         {
-            Answer::Located { through, next_offset } => Ok((through, next_offset)),
-            other => Err(unexpected_answer(&other)),
+            Response::Located { through, next_offset } => Ok((through, next_offset)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     /// Reads rows from a node that serves the table. Fails with [`Code::TooOld`] if it no longer has that
     /// version, and with [`Code::TimedOut`] while it loads the table.
     pub async fn read_rows(&self, read: ReadRows) -> Result<Rows, Error> {
-        let rows = RowsSlot::default();
-        let slot = rows.clone();
-        self.call(|session, cx, call| session.read_rows(cx, call, read, slot)).await?;
-        Ok(core::mem::take(&mut *rows.lock().expect("nothing panics with the lock")))
+        let response = self.request(|session, cx, call| session.read_rows(cx, call, read));
+        expect_response!(response.await?, Response::Rows)
     }
 
     /// See [`Session::resolve_stream`].
     pub async fn find_stream(&self, name: String) -> Result<Option<StreamId>, Error> {
-        let answer = self.call(move |session, cx, call| session.resolve_stream(cx, call, &name));
-        expect_answer!(answer.await?, Answer::Resolved)
+        let response =
+            self.request(move |session, cx, call| session.resolve_stream(cx, call, &name));
+        expect_response!(response.await?, Response::Resolved)
     }
 
     /// Reads the catalog, with every change that was acknowledged before this call.
@@ -247,9 +247,9 @@ impl SessionHandle {
 
     /// See [`Session::create_stream_of_kind`].
     pub async fn create_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
-        let answer = self
-            .call(move |session, cx, call| session.create_stream_of_kind(cx, call, &name, kind));
-        expect_answer!(answer.await?, Answer::Created)
+        let response = self
+            .request(move |session, cx, call| session.create_stream_of_kind(cx, call, &name, kind));
+        expect_response!(response.await?, Response::Created)
     }
 
     /// The stream of this name and kind, created if there is none.
@@ -269,7 +269,7 @@ impl SessionHandle {
 
     /// Like [`Session::delete_streams`], but also for internal streams, by the component that owns them.
     pub async fn delete_internal(&self, streams: Vec<StreamId>) -> Result<(), Error> {
-        self.call(move |session, cx, call| session.delete_managed(cx, call, streams))
+        self.request(move |session, cx, call| session.delete_managed(cx, call, streams))
             .await
             .map(drop)
     }
@@ -299,7 +299,7 @@ impl SessionHandle {
 
     /// See [`Session::list_retention`].
     pub async fn list_retention(&self) -> Result<Vec<(StreamId, Retention)>, Error> {
-        expect_answer!(self.call(Session::list_retention).await?, Answer::Retention)
+        expect_response!(self.request(Session::list_retention).await?, Response::Retention)
     }
 
     /// One stream's cursors, policy and trim floor.
@@ -310,7 +310,7 @@ impl SessionHandle {
 
     /// Like [`Session::set_policy`], but also for internal streams.
     pub async fn set_policy(&self, stream: StreamId, policy: Policy) -> Result<(), Error> {
-        self.call(move |session, cx, call| session.set_policy_managed(cx, call, stream, policy))
+        self.request(move |session, cx, call| session.set_policy_managed(cx, call, stream, policy))
             .await
             .map(drop)
     }
@@ -320,14 +320,14 @@ impl SessionHandle {
     pub async fn trim_up_to(&self, stream: StreamId, version: Version) -> Result<(), Error> {
         const TRIM_ATTEMPTS_MAX: u32 = 4;
         let trim = |through| {
-            self.call(move |session, cx, call| session.trim_managed(cx, call, stream, through))
+            self.request(move |session, cx, call| session.trim_managed(cx, call, stream, through))
         };
         let mut through = version;
         // A consumer may create a lower cursor between two attempts.
         for _ in 0..TRIM_ATTEMPTS_MAX {
             match trim(through).await {
                 Err(error) if error.code() == Code::CursorHolds => {}
-                answer => return answer.map(drop),
+                response => return response.map(drop),
             }
             through = self.retention(stream).await?.allowed(Some(through));
         }
@@ -414,7 +414,7 @@ impl Reader {
         });
         let result = pending.await;
         self.pending = None;
-        Some(result.ok()?.and_then(|answer| expect_answer!(answer, Answer::Pulled)))
+        Some(result.ok()?.and_then(|response| expect_response!(response, Response::Pulled)))
     }
 }
 
@@ -434,7 +434,7 @@ impl Job {
 
 impl Responder {
     /// Wakes the caller, if it still waits.
-    pub fn respond(self, result: Result<Answer, Error>) {
+    pub(crate) fn complete(self, result: Result<Response, Error>) {
         let _cancelled = self.result.send(result);
     }
 
@@ -453,6 +453,6 @@ pub(crate) fn closed_while_waiting() -> Error {
     Error::Unknown(Refusal::new(Code::TimedOut, "the client is closed"))
 }
 
-pub(crate) fn unexpected_answer(answer: &Answer) -> Error {
-    Error::new(Code::Internal, format!("unexpected response {answer:?}"))
+pub(crate) fn unexpected_response(response: &Response) -> Error {
+    Error::new(Code::Internal, format!("unexpected response {response:?}"))
 }

@@ -39,7 +39,6 @@ mod error;
 pub mod handle;
 mod interactive;
 mod merged_pull;
-#[cfg(feature = "face")]
 mod released;
 pub mod row;
 pub mod session;
@@ -62,7 +61,7 @@ pub use interactive::ReadTransaction;
 pub use merged_pull::MergedPull;
 #[cfg(feature = "face")]
 #[doc(hidden)]
-pub use released::*;
+pub use released::face;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use slice::Slice;
 pub use transaction::{Repeat, Transaction};

@@ -1,3 +1,167 @@
-//! Released names of items that have been renamed. They keep working, and are hidden from the documentation.
+//! Released names and types that cannot change, as adapters over the internal ones.
 
+use bytes::Bytes;
+use common::message::{ClusterView, Message, Rows, StreamState};
+use common::retention::{Cursor, Retention};
+use common::wire::{self, Envelope};
+use common::{
+    Cx, Endpoint, Epoch, Event, Incarnation, NodeId, Offset, Peer, Role, StreamId, Version,
+};
+
+#[cfg(feature = "face")]
 pub use crate::async_client as face;
+use crate::handle::{Responder, SessionHandle};
+use crate::session::{CallId, Input, Response, Session};
+use crate::{Committed, Enforced, Error, Pulled, TrimState};
+
+/// Starts an [`Answer::Status`] that holds a wire frame, one byte a character. No JSON starts with it.
+const FRAME_PREFIX: char = '\0';
+/// The sender and receiver of such a frame.
+const FRAME_PEER: Peer = Peer { node: NodeId::ZERO, incarnation: Incarnation::ZERO };
+
+/// The result of a successful call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The result of a commit.
+    Committed(Committed),
+    /// Reads at this version see every commit that was acknowledged before the call.
+    ReadVersion(Version),
+    /// The result of a pull.
+    Pulled(Pulled),
+    /// The result of a trim.
+    Trimmed(TrimState),
+    /// The states of streams, in the requested order.
+    Described(Vec<StreamState>),
+    /// The current epoch, proxies and log servers.
+    Cluster(ClusterView),
+    /// A node's report: one JSON object.
+    Status(String),
+    /// The membership or configuration change is durably recorded.
+    MemberChanged,
+    /// A node has joined, under this number.
+    Joined(NodeId),
+    /// The new stream's id.
+    Created(StreamId),
+    /// All streams, by name.
+    Streams(Vec<(String, StreamId)>),
+    /// The stream of a name, if there is one.
+    Resolved(Option<StreamId>),
+    /// A pull after `through` begins at the requested seek target, with `next_offset`.
+    Located {
+        /// All records through this version precede the target.
+        through: Version,
+        /// The first offset after `through`.
+        next_offset: Offset,
+    },
+    /// The cursor's current state.
+    Cursor(Cursor),
+    /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
+    Retained,
+    /// Each stream's cursors, policy and floor.
+    Retention(Vec<(StreamId, Retention)>),
+    /// Retention is enforced.
+    Enforced(Enforced),
+}
+
+/// The end of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Completion {
+    /// The call.
+    pub call: CallId,
+    /// Its result.
+    pub result: Result<Answer, Error>,
+}
+
+impl Session {
+    /// Registers the shell's new connection to a node; `me` is this client's new incarnation.
+    pub fn connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
+        self.handle(cx, Input::Connected { node, me });
+    }
+
+    /// Takes one event.
+    pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
+        let input = match event {
+            Event::Message { from, epoch, message } => Input::Message { from, epoch, message },
+            Event::Timer(timer) => Input::Timer(timer),
+            Event::PeerDown(peer) => Input::Disconnected(peer),
+            // A client has no disk and no register.
+            Event::Disk(_) | Event::Register(_) => return self.pump(cx),
+        };
+        self.handle(cx, input);
+    }
+
+    /// Takes the completions since the last drain, in order.
+    pub fn drain(&mut self) -> std::vec::Drain<'_, Completion> {
+        let results = self.take_results();
+        self.drained = results
+            .map(|(call, result)| Completion { call, result: result.map(to_answer) })
+            .collect();
+        self.drained.drain(..)
+    }
+}
+
+impl SessionHandle {
+    /// Starts any call of the session, and waits for its result.
+    pub async fn call(
+        &self,
+        start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
+    ) -> Result<Answer, Error> {
+        self.request(start).await.map(to_answer)
+    }
+}
+
+impl Responder {
+    /// Wakes the caller, if it still waits.
+    pub fn respond(self, result: Result<Answer, Error>) {
+        self.complete(result.map(to_response));
+    }
+}
+
+/// A shell passes each result from [`Session::drain`] to [`Responder::respond`], so the two conversions must
+/// lose nothing. Only a handle can start a call whose response has no variant in [`Answer`].
+macro_rules! conversions {
+    ($($variant:ident)*) => {
+        fn to_answer(response: Response) -> Answer {
+            match response {
+                $(Response::$variant(value) => Answer::$variant(value),)*
+                Response::Located { through, next_offset } => Answer::Located { through, next_offset },
+                Response::MemberChanged => Answer::MemberChanged,
+                Response::Retained => Answer::Retained,
+                Response::Status(json) => Answer::Status(json),
+                Response::Rows(rows) => Answer::Status(encode_rows(rows)),
+            }
+        }
+
+        fn to_response(answer: Answer) -> Response {
+            match answer {
+                $(Answer::$variant(value) => Response::$variant(value),)*
+                Answer::Located { through, next_offset } => Response::Located { through, next_offset },
+                Answer::MemberChanged => Response::MemberChanged,
+                Answer::Retained => Response::Retained,
+                Answer::Status(text) => decode_rows(&text).map_or(Response::Status(text), Response::Rows),
+            }
+        }
+    };
+}
+
+conversions! {
+    Committed ReadVersion Pulled Trimmed Described Cluster Joined Created Streams Resolved Cursor Retention
+    Enforced
+}
+
+fn encode_rows(rows: Rows) -> String {
+    let nobody = FRAME_PEER.endpoint(Role::Client);
+    let envelope =
+        Envelope { from: nobody, to: nobody, epoch: Epoch::ZERO, message: Message::Rows(rows) };
+    let frame = wire::encode(&envelope).to_bytes();
+    [FRAME_PREFIX].into_iter().chain(frame.into_iter().map(char::from)).collect()
+}
+
+fn decode_rows(text: &str) -> Option<Rows> {
+    let frame: Bytes = text.strip_prefix(FRAME_PREFIX)?.chars().map(|byte| byte as u8).collect();
+    let Message::Rows(rows) = wire::decode(&frame, FRAME_PEER, FRAME_PEER.node).ok()?.message
+    else {
+        return None;
+    };
+    Some(rows)
+}

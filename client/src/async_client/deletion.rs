@@ -3,9 +3,9 @@
 use common::StreamId;
 
 use super::retention::done;
-use super::{Client, expect_answer};
+use super::{Client, expect_response};
 use crate::Error;
-use crate::session::{Answer, Session};
+use crate::session::{Response, Session};
 
 impl Client {
     /// Deletes one stream.
@@ -30,6 +30,6 @@ impl Client {
     /// # Errors
     /// If the catalog cannot be read in time.
     pub async fn list_deleted_streams(&self) -> Result<Vec<(String, StreamId)>, Error> {
-        expect_answer!(self.call(Session::list_deleted_streams).await?, Answer::Streams)
+        expect_response!(self.call(Session::list_deleted_streams).await?, Response::Streams)
     }
 }

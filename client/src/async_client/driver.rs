@@ -9,9 +9,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use common::message::Message;
 use common::transport::{CloseCode, Event as QuicEvent, QuicEndpoint};
 use common::wire::FRAME_BYTES_MAX;
-use common::{
-    Cx, Endpoint, Event, Incarnation, Knobs, NodeId, Output, Prng, Role, Time, Timer, WallTime,
-};
+use common::{Cx, Endpoint, Incarnation, Knobs, NodeId, Output, Prng, Role, Time, Timer, WallTime};
 use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::consume_budget;
@@ -20,7 +18,7 @@ use tokio::time::sleep;
 use super::ConnectOptions;
 use super::links::{Heard, Links};
 use crate::handle::{Job, Jobs, Responder};
-use crate::session::{CallId, Session};
+use crate::session::{CallId, Input, Session};
 
 /// The most jobs or events that one loop iteration takes.
 const TAKEN_MAX: usize = 256;
@@ -195,9 +193,9 @@ impl Driver {
     }
 
     fn answer(&mut self) {
-        for done in self.session.drain() {
-            if let Some(responder) = self.calls.remove(&done.call) {
-                responder.respond(done.result);
+        for (call, result) in self.session.take_results() {
+            if let Some(responder) = self.calls.remove(&call) {
+                responder.complete(result);
             }
         }
     }
@@ -207,7 +205,7 @@ impl Driver {
             && at <= self.read_clocks()
         {
             self.alarm = None;
-            self.drive(|session, cx| session.step(cx, Event::Timer(timer)));
+            self.drive(|session, cx| session.handle(cx, Input::Timer(timer)));
         }
     }
 
@@ -225,7 +223,7 @@ impl Driver {
                 let reason = reason.to_string();
                 let gone = self.links.handle_closed(connection, reason, now, &mut self.rng);
                 if let Some(peer) = gone {
-                    self.drive(|session, cx| session.step(cx, Event::PeerDown(peer)));
+                    self.drive(|session, cx| session.handle(cx, Input::Disconnected(peer)));
                 }
             }
             QuicEvent::Frames(inbound) => {
@@ -234,7 +232,9 @@ impl Driver {
                     match self.links.handle_frame(id, &frame) {
                         Heard::Nothing => {}
                         Heard::Linked(hello, me) => {
-                            self.drive(|session, cx| session.connected(cx, hello.peer, me));
+                            self.drive(|session, cx| {
+                                session.handle(cx, Input::Connected { node: hello.peer, me })
+                            });
                             self.session.set_protocol(hello.peer.node, hello.protocol_max);
                         }
                         Heard::Message(envelope) => self.handle_message(envelope),
@@ -253,7 +253,7 @@ impl Driver {
         {
             self.links.learn(&view.addresses, Instant::now());
         }
-        self.drive(|session, cx| session.step(cx, Event::Message { from, epoch, message }));
+        self.drive(|session, cx| session.handle(cx, Input::Message { from, epoch, message }));
         if is_view && let Some(first) = self.first.take() {
             // The send fails only if the caller has dropped its future.
             let _ = first.send(Ok(()));

@@ -48,10 +48,10 @@ use common::{Cx, Knobs, NodeId, StreamId, Version};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::handle::{
-    OnClose, PendingCall, SessionHandle, closed, closed_while_waiting, expect_answer,
-    unexpected_answer,
+    OnClose, PendingCall, SessionHandle, closed, closed_while_waiting, expect_response,
+    unexpected_response,
 };
-use crate::session::{Answer, CallId, Committed, LaneId, PullFrom, Session};
+use crate::session::{CallId, Committed, LaneId, PullFrom, Response, Session};
 use crate::snapshot::{self, Compaction, Snapshot};
 use crate::{Error, Transaction};
 pub use live_view::LiveView;
@@ -182,7 +182,7 @@ impl Client {
     async fn call(
         &self,
         call: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
-    ) -> Result<Answer, Error> {
+    ) -> Result<Response, Error> {
         self.start(call).await.ok_or_else(closed)?.await.map_err(|_| closed())?
     }
 
@@ -214,7 +214,7 @@ impl Client {
     /// # Errors
     /// When no proxy responds in time.
     pub async fn read_version(&self) -> Result<Version, Error> {
-        expect_answer!(self.call(Session::read_version_shared).await?, Answer::ReadVersion)
+        expect_response!(self.call(Session::read_version_shared).await?, Response::ReadVersion)
     }
 
     /// Pulls all versions above `after` (exclusive) of some streams.
@@ -278,9 +278,9 @@ impl Client {
     /// [`Code::StreamExists`], [`Code::BadName`].
     pub async fn create_stream(&self, name: &str) -> Result<StreamId, Error> {
         let name = name.to_owned();
-        let answer =
+        let response =
             self.call(move |session, cx, call| session.create_stream(cx, call, &name)).await?;
-        expect_answer!(answer, Answer::Created)
+        expect_response!(response, Response::Created)
     }
 
     /// All streams, by name.
@@ -288,7 +288,7 @@ impl Client {
     /// # Errors
     /// When the catalog can't be read in time.
     pub async fn list_streams(&self) -> Result<Vec<(String, StreamId)>, Error> {
-        expect_answer!(self.call(Session::list_streams).await?, Answer::Streams)
+        expect_response!(self.call(Session::list_streams).await?, Response::Streams)
     }
 
     /// The stream of a name, if there is one.
@@ -297,9 +297,9 @@ impl Client {
     /// When the catalog can't be read in time.
     pub async fn find_stream(&self, name: &str) -> Result<Option<StreamId>, Error> {
         let name = name.to_owned();
-        let answer =
+        let response =
             self.call(move |session, cx, call| session.resolve_stream(cx, call, &name)).await?;
-        expect_answer!(answer, Answer::Resolved)
+        expect_response!(response, Response::Resolved)
     }
 
     /// The states of these streams, in the requested order.
@@ -311,9 +311,9 @@ impl Client {
         streams: impl IntoIterator<Item = StreamId>,
     ) -> Result<Vec<StreamState>, Error> {
         let streams = streams.into_iter().collect();
-        let answer =
+        let response =
             self.call(move |session, cx, call| session.describe(cx, call, streams)).await?;
-        expect_answer!(answer, Answer::Described)
+        expect_response!(response, Response::Described)
     }
 
     /// Opens an ordered lane.
@@ -332,7 +332,7 @@ impl Client {
     /// # Errors
     /// When no node responds in time.
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
-        expect_answer!(self.call(Session::find_cluster).await?, Answer::Cluster)
+        expect_response!(self.call(Session::find_cluster).await?, Response::Cluster)
     }
 
     /// A node's report: one JSON object.
@@ -340,7 +340,7 @@ impl Client {
     /// # Errors
     /// When no node responds in time.
     pub async fn status(&self) -> Result<String, Error> {
-        expect_answer!(self.call(Session::status).await?, Answer::Status)
+        expect_response!(self.call(Session::status).await?, Response::Status)
     }
 
     /// Drains, restores or removes a node. Repeating a recorded change has no further effect.
@@ -353,8 +353,8 @@ impl Client {
             session.change_member(cx, call, node, change);
         };
         match self.call(call).await? {
-            Answer::MemberChanged => Ok(()),
-            other => Err(unexpected_answer(&other)),
+            Response::MemberChanged => Ok(()),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -366,8 +366,8 @@ impl Client {
     /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn configure(&self, wanted: Reconfiguration) -> Result<(), Error> {
         match self.call(move |session, cx, call| session.configure(cx, call, wanted)).await? {
-            Answer::MemberChanged => Ok(()),
-            other => Err(unexpected_answer(&other)),
+            Response::MemberChanged => Ok(()),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -378,9 +378,9 @@ impl Client {
     /// [`Code::NodeRemoved`] when the node was removed,
     /// [`Code::TimedOut`] when no leader has responded in time.
     pub async fn join(&self, card: NodeCard) -> Result<NodeId, Error> {
-        expect_answer!(
+        expect_response!(
             self.call(move |session, cx, call| session.join(cx, call, card)).await?,
-            Answer::Joined
+            Response::Joined
         )
     }
 
@@ -443,7 +443,7 @@ impl Future for CommitFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(verdict) = &mut self.verdict else { return Poll::Ready(Err(closed())) };
         Pin::new(verdict).poll(cx).map(|answered| match answered {
-            Ok(answer) => expect_answer!(answer?, Answer::Committed),
+            Ok(response) => expect_response!(response?, Response::Committed),
             Err(_) => Err(closed_while_waiting()),
         })
     }

@@ -8,9 +8,9 @@ use common::message::Place;
 use common::retention::{Cursor, Policy, Retention};
 use common::{Cx, Offset, StreamId, Version, WallTime};
 
-use super::{Client, expect_answer, unexpected_answer};
+use super::{Client, expect_response, unexpected_response};
 use crate::Error;
-use crate::session::{Answer, CallId, Enforced, NewCursor, Session, TrimState};
+use crate::session::{CallId, Enforced, NewCursor, Response, Session, TrimState};
 
 /// Whether the retention ledger needs more tidying.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ impl Client {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.trim(cx, call, stream, through);
         };
-        expect_answer!(self.call(call).await?, Answer::Trimmed)
+        expect_response!(self.call(call).await?, Response::Trimmed)
     }
 
     /// Creates a cursor: from here on the stream is not trimmed above it.
@@ -42,9 +42,9 @@ impl Client {
     /// [`CursorExists`](common::Code::CursorExists); [`Trimmed`](common::Code::Trimmed) when it would begin
     /// below what is trimmed; [`FutureVersion`](common::Code::FutureVersion) above what is committed.
     pub async fn create_cursor(&self, new: NewCursor) -> Result<Cursor, Error> {
-        let answer =
+        let response =
             self.call(move |session, cx, call| session.create_cursor(cx, call, new)).await?;
-        expect_answer!(answer, Answer::Cursor)
+        expect_response!(response, Response::Cursor)
     }
 
     /// Advances a cursor to `through` (inclusive), and renews its lease. A cursor never moves back: a lower
@@ -63,7 +63,7 @@ impl Client {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.advance_cursor(cx, call, stream, &name, through);
         };
-        expect_answer!(self.call(call).await?, Answer::Cursor)
+        expect_response!(self.call(call).await?, Response::Cursor)
     }
 
     /// Drops a cursor, which then no longer protects any records.
@@ -94,7 +94,7 @@ impl Client {
     /// # Errors
     /// When the ledger can't be read in time.
     pub async fn list_retention(&self) -> Result<Vec<(StreamId, Retention)>, Error> {
-        expect_answer!(self.call(Session::list_retention).await?, Answer::Retention)
+        expect_response!(self.call(Session::list_retention).await?, Response::Retention)
     }
 
     /// Trims a stream as far as its cursors and its policy allow, by this host's wall clock, and drops
@@ -113,7 +113,7 @@ impl Client {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.enforce_retention(cx, call, stream, served_since);
         };
-        expect_answer!(self.call(call).await?, Answer::Enforced)
+        expect_response!(self.call(call).await?, Response::Enforced)
     }
 
     /// Like [`Client::enforce_retention`], by measured ages: no wall clock matters. Feed `ages` with
@@ -144,7 +144,7 @@ impl Client {
         let call = move |session: &mut Session, cx: &mut Cx<'_>, call: CallId| {
             session.enforce_retention_within(cx, call, stream, clock, read_through);
         };
-        expect_answer!(self.call(call).await?, Answer::Enforced)
+        expect_response!(self.call(call).await?, Response::Enforced)
     }
 
     /// Trims some records that the retention ledger no longer needs. Nodes do this automatically.
@@ -153,9 +153,9 @@ impl Client {
     /// As for [`Client::trim`].
     pub async fn tidy_retention(&self) -> Result<Tidied, Error> {
         match self.call(Session::tidy_retention).await? {
-            Answer::Trimmed(_) => Ok(Tidied::More),
-            Answer::Retained => Ok(Tidied::Done),
-            other => Err(unexpected_answer(&other)),
+            Response::Trimmed(_) => Ok(Tidied::More),
+            Response::Retained => Ok(Tidied::Done),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -169,15 +169,15 @@ impl Client {
             session.find_place(cx, call, stream, place);
         };
         match self.call(call).await? {
-            Answer::Located { through, next_offset } => Ok((through, next_offset)),
-            other => Err(unexpected_answer(&other)),
+            Response::Located { through, next_offset } => Ok((through, next_offset)),
+            other => Err(unexpected_response(&other)),
         }
     }
 }
 
-pub(super) fn done(answer: &Answer) -> Result<(), Error> {
-    match answer {
-        Answer::Retained => Ok(()),
-        other => Err(unexpected_answer(other)),
+pub(super) fn done(response: &Response) -> Result<(), Error> {
+    match response {
+        Response::Retained => Ok(()),
+        other => Err(unexpected_response(other)),
     }
 }

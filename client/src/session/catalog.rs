@@ -18,7 +18,7 @@ use super::operation::state::{Operation, Work};
 use super::pull::start_check::StartCheck;
 use super::pull::state::{PullFrom, Waiter};
 use super::request::state::Ask;
-use super::results::{Answer, Pulled};
+use super::results::{Pulled, Response};
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
@@ -86,17 +86,17 @@ impl Session {
             Want::List => {
                 let all = self.catalog.catalog.iter();
                 let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_operation(key, Ok(Answer::Streams(streams)));
+                self.finish_operation(key, Ok(Response::Streams(streams)));
             }
             Want::ListDeleted => {
                 let all = self.catalog.catalog.deleted();
                 let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_operation(key, Ok(Answer::Streams(streams)));
+                self.finish_operation(key, Ok(Response::Streams(streams)));
             }
             Want::Delete(_) => self.place_deletion(cx, key, read_version),
             Want::Resolve(name) => {
                 let found = self.catalog.catalog.find(&name);
-                self.finish_operation(key, Ok(Answer::Resolved(found)));
+                self.finish_operation(key, Ok(Response::Resolved(found)));
             }
             Want::Create(name, kind) => self.define(cx, key, name, kind, read_version),
         }
@@ -162,7 +162,7 @@ impl Session {
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         let Some(operation) = self.operations.get_mut(&key) else { return };
         operation.is_asking = false;
@@ -177,7 +177,7 @@ impl Session {
         match result {
             Ok(_) => {
                 let stream = work.defining;
-                self.finish_operation(key, Ok(Answer::Created(stream)));
+                self.finish_operation(key, Ok(Response::Created(stream)));
             }
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists)

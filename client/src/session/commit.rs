@@ -58,7 +58,7 @@ use super::ids::{Item, Key, LaneId, Owner};
 use super::lane::state::Turn;
 use super::request::state::{Ask, Reply};
 use super::request::unexpected;
-use super::results::{Answer, Committed};
+use super::results::{Committed, Response};
 use super::state::Session;
 use super::timeout::patience_ms;
 use crate::Error;
@@ -468,7 +468,7 @@ impl Session {
         if commit.is_append_batch() {
             return self.finish_append_batch(cx, &commit, result);
         }
-        let result = result.map(Answer::Committed);
+        let result = result.map(Response::Committed);
         match commit.lane {
             Some(lane) => self.finish_in_lane(cx, lane, key, commit.owner, result),
             None => self.complete_owner(cx, commit.owner, result),

@@ -18,13 +18,14 @@ use self::state::Deletion;
 use super::catalog::state::{CatalogWork, Want};
 use super::ids::{CallId, Item, Key, Owner};
 use super::operation::state::{Operation, Work};
-use super::results::Answer;
+use super::results::Response;
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
 impl Session {
     /// Deletes up to [`DELETIONS_MAX`] streams and their snapshot streams atomically, whatever cursors they
-    /// have. Returns [`Answer::Retained`], or [`Code::UnknownStream`] if one is not live.
+    /// have. Returns [`Answer::Retained`](super::Answer::Retained), or [`Code::UnknownStream`] if one is not
+    /// live.
     pub fn delete_streams(&mut self, cx: &mut Cx<'_>, call: CallId, streams: Vec<StreamId>) {
         self.delete(cx, call, Deletion { streams, ..Deletion::default() });
     }
@@ -36,7 +37,7 @@ impl Session {
     fn delete(&mut self, cx: &mut Cx<'_>, call: CallId, deletion: Deletion) {
         let streams = &deletion.streams;
         if streams.is_empty() {
-            return self.complete(call, Ok(Answer::Retained));
+            return self.complete(call, Ok(Response::Retained));
         }
         if streams.len() > DELETIONS_MAX {
             let detail = format!(
@@ -49,7 +50,8 @@ impl Session {
         self.submit(cx, call, Task::Operation(Operation::catalog(call, want)));
     }
 
-    /// Returns [`Answer::Streams`] with the deleted streams and their former names, by id.
+    /// Returns [`Answer::Streams`](super::Answer::Streams) with the deleted streams and their former names,
+    /// by id.
     pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.submit(cx, call, Task::Operation(Operation::catalog(call, Want::ListDeleted)));
     }
@@ -70,7 +72,7 @@ impl Session {
         let records = match (deletion.is_probing, deletion.is_committed) {
             (true, _) => vec![probe(deletion.entries[0].clone())],
             (false, false) => deletion.entries.iter().map(Entry::to_record).collect(),
-            (false, true) => return self.finish_operation(key, Ok(Answer::Retained)),
+            (false, true) => return self.finish_operation(key, Ok(Response::Retained)),
         };
         let mut transaction = Transaction::new();
         for record in &records {
@@ -99,7 +101,7 @@ impl Session {
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         let deadline = self.operations[&key].deadline;
         let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");

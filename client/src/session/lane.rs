@@ -22,7 +22,7 @@ use common::{Code, Cx};
 use self::state::{Bound, Element, Lane, Turn};
 use super::LANES_MAX;
 use super::ids::{Item, Key, LaneId, Owner};
-use super::results::Answer;
+use super::results::Response;
 use super::state::Session;
 use crate::Error;
 
@@ -157,7 +157,7 @@ impl Session {
         lane: LaneId,
         key: Key,
         owner: Owner,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         let Some(found) = self.lanes.get_mut(&lane) else {
             return self.complete_owner(cx, owner, result);

@@ -6,8 +6,8 @@
 //!            then a queue,            |        +-- request    one message to one role, until its response
 //!            then Overloaded)         |        `-- puller     groups of streams, merged by version
 //!                                     v
-//!   event --> handle_* --> items become ready or are woken later --> pump: place each --> outputs
-//!                                                                       `--> Completion
+//!   input --> handle_* --> items become ready or are woken later --> pump: place each --> outputs
+//!                                                                       `--> Response
 //! ```
 //!
 //! An *item* is a unit of work that progresses independently. It waits for a response, waits for an alarm, or
@@ -63,8 +63,8 @@ use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, ReadRows, Refused};
 use common::{
-    Code, Cx, DequeMap, Endpoint, Epoch, Event, InjectedBug, NodeId, Peer, RequestId, Role,
-    StreamId, Time, Version, WallTime,
+    Code, Cx, DequeMap, Endpoint, Epoch, InjectedBug, NodeId, Peer, RequestId, Role, StreamId,
+    Time, Timer, Version, WallTime,
 };
 
 use self::alarms::{Alarms, TICK};
@@ -76,14 +76,15 @@ use self::ids::{Item, Key, Owner};
 use self::operation::state::{Operation, Work};
 pub use self::pull::state::PullFrom;
 use self::request::state::Ask;
-pub(crate) use self::request::state::RowsSlot;
-pub use self::results::{Answer, Committed, Completion, Enforced, Pulled, TrimState};
+pub(crate) use self::results::Response;
+pub use self::results::{Committed, Enforced, Pulled, TrimState};
 use self::retention::state::RetentionFollower;
 pub use self::retention::state::{CursorStart, NewCursor};
 use self::shared_read::state::SharedReads;
 pub use self::state::Session;
 use self::state::{Task, Waiting};
 use self::window::Window;
+pub use crate::released::{Answer, Completion};
 use crate::{Error, Transaction};
 
 /// The queue of waiting calls holds at most this many times `client_in_flight_max`.
@@ -95,6 +96,23 @@ const PUMP_ROUNDS_MAX: u32 = 4;
 const PULLERS_MAX: usize = 1024;
 /// The limit on a session's open lanes.
 const LANES_MAX: usize = 4096;
+
+/// An event that the shell reports to its session.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// A new connection, on which this client is `me`.
+    Connected {
+        node: Peer,
+        me: Endpoint,
+    },
+    Disconnected(Peer),
+    Message {
+        from: Endpoint,
+        epoch: Epoch,
+        message: Message,
+    },
+    Timer(Timer),
+}
 
 impl Session {
     /// Creates a session without connections. The node of `me` names the client; the incarnation is that of
@@ -131,6 +149,7 @@ impl Session {
             last_key: 0,
             last_request: REQUEST_NUMBERS,
             done: Vec::new(),
+            drained: Vec::new(),
         }
     }
 
@@ -154,8 +173,10 @@ impl Session {
             .is_some_and(|view| view.proxies.iter().any(|proxy| self.cluster.reaches(*proxy)))
     }
 
-    /// Takes the completions since the last drain, in order.
-    pub fn drain(&mut self) -> std::vec::Drain<'_, Completion> {
+    /// Takes the results of the calls that have completed, in order.
+    pub(crate) fn take_results(
+        &mut self,
+    ) -> impl Iterator<Item = (CallId, Result<Response, Error>)> {
         self.done.drain(..)
     }
 
@@ -210,7 +231,7 @@ impl Session {
     /// Requests a read version, which includes every commit acknowledged before this call (I4).
     pub fn read_version(&mut self, cx: &mut Cx<'_>, call: CallId) {
         if let (true, Some((version, _))) = (cx.has_bug(InjectedBug::CachedRead), self.newest) {
-            return self.complete(call, Ok(Answer::ReadVersion(version)));
+            return self.complete(call, Ok(Response::ReadVersion(version)));
         }
         self.submit(cx, call, Task::ReadVersion);
     }
@@ -252,14 +273,8 @@ impl Session {
         );
     }
 
-    pub(crate) fn read_rows(
-        &mut self,
-        cx: &mut Cx<'_>,
-        call: CallId,
-        read: ReadRows,
-        slot: RowsSlot,
-    ) {
-        self.submit(cx, call, Task::Rows(Box::new(read), slot));
+    pub(crate) fn read_rows(&mut self, cx: &mut Cx<'_>, call: CallId, read: ReadRows) {
+        self.submit(cx, call, Task::Rows(Box::new(read)));
     }
 
     /// Whether this session would ask `node` for the rows of `table`.
@@ -352,8 +367,31 @@ impl Session {
         }
     }
 
-    /// Registers the shell's new connection to a node; `me` is this client's new incarnation.
-    pub fn connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
+    /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
+    /// no append batches.
+    pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
+        self.cluster.set_protocol(node, protocol);
+    }
+
+    /// Takes one event.
+    pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) {
+        match input {
+            Input::Connected { node, me } => self.handle_connected(cx, node, me),
+            Input::Message { from, epoch, message } => {
+                if self.cluster.reaches(from) {
+                    self.handle_message(cx, from, epoch, message);
+                }
+            }
+            Input::Timer(timer) => {
+                assert_eq!(timer, TICK, "the session has one timer");
+                self.handle_tick(cx);
+            }
+            Input::Disconnected(peer) => self.handle_peer_down(cx, peer),
+        }
+        self.pump(cx);
+    }
+
+    fn handle_connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
         if let Some(before) = self.cluster.peer_at(node.node) {
             // Another address leads to the same node, which forgets the old connection's requests.
             self.handle_peer_down(cx, before);
@@ -366,32 +404,6 @@ impl Session {
         let wait = self.cluster.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
         self.alarms.set(Item::Find, cx.now.plus(wait));
         self.reroute(cx);
-        self.pump(cx);
-    }
-
-    /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
-    /// no append batches.
-    pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
-        self.cluster.set_protocol(node, protocol);
-    }
-
-    /// Takes one event.
-    pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
-        match event {
-            Event::Message { from, epoch, message } => {
-                if self.cluster.reaches(from) {
-                    self.handle_message(cx, from, epoch, message);
-                }
-            }
-            Event::Timer(timer) => {
-                assert_eq!(timer, TICK, "the session has one timer");
-                self.handle_tick(cx);
-            }
-            Event::PeerDown(peer) => self.handle_peer_down(cx, peer),
-            // A client has no disk and no register.
-            Event::Disk(_) | Event::Register(_) => {}
-        }
-        self.pump(cx);
     }
 
     fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
@@ -462,7 +474,7 @@ impl Session {
     }
 
     /// Starts calls and places items until none progresses, or for `PUMP_ROUNDS_MAX` rounds.
-    fn pump(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn pump(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..PUMP_ROUNDS_MAX {
             self.admit(cx);
             let mut progress = false;
@@ -528,8 +540,8 @@ impl Session {
             Task::Join(card) => {
                 self.ask(cx, owner, Ask::Join(card), Some(deadline));
             }
-            Task::Rows(read, slot) => {
-                self.ask(cx, owner, Ask::Rows(read, slot), Some(deadline));
+            Task::Rows(read) => {
+                self.ask(cx, owner, Ask::Rows(read), Some(deadline));
             }
             Task::Operation(operation) => self.start_operation(cx, operation, deadline),
         }
@@ -587,7 +599,7 @@ impl Session {
         }
     }
 
-    fn complete_owner(&mut self, cx: &mut Cx<'_>, owner: Owner, result: Result<Answer, Error>) {
+    fn complete_owner(&mut self, cx: &mut Cx<'_>, owner: Owner, result: Result<Response, Error>) {
         match owner {
             Owner::Call(call) => self.complete(call, result),
             Owner::Operation(key) => self.handle_operation_committed(cx, key, result),
@@ -597,12 +609,12 @@ impl Session {
         }
     }
 
-    fn complete(&mut self, call: CallId, result: Result<Answer, Error>) {
+    fn complete(&mut self, call: CallId, result: Result<Response, Error>) {
         self.in_flight.remove(&call);
         for call in self.shared_reads.take_followers(call) {
-            self.done.push(Completion { call, result: result.clone() });
+            self.done.push((call, result.clone()));
         }
-        self.done.push(Completion { call, result });
+        self.done.push((call, result));
     }
 
     /// Asserts the invariants of the session's state.

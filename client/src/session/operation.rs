@@ -19,7 +19,7 @@ use self::state::{Operation, TrimWork, Work};
 use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
 use super::request::unexpected;
-use super::results::{Answer, TrimState};
+use super::results::{Response, TrimState};
 use super::state::{Session, Task};
 use crate::Error;
 
@@ -95,7 +95,7 @@ impl Session {
             first_offset: first_offset.expect("a holder has answered"),
         };
         let (stream, through) = (*stream, *through);
-        let answer = enforced.take().map_or(Answer::Trimmed(state), Answer::Enforced);
+        let answer = enforced.take().map_or(Response::Trimmed(state), Response::Enforced);
         self.note_trimmed(stream, through.min(state.through));
         self.finish_operation(key, Ok(answer));
         true
@@ -128,7 +128,7 @@ impl Session {
             streams.iter().copied().filter(|stream| !known.contains_key(stream)).collect();
         let Some(first) = missing.first() else {
             let states = streams.iter().map(|stream| known[stream]).collect();
-            self.finish_operation(key, Ok(Answer::Described(states)));
+            self.finish_operation(key, Ok(Response::Described(states)));
             return true;
         };
         let candidates = |stream: StreamId| {
@@ -158,7 +158,7 @@ impl Session {
             }
             (Work::Locate { .. }, Reply::Message(Message::Located(located))) => {
                 let Located { through, next_offset, .. } = located;
-                return self.finish_operation(key, Ok(Answer::Located { through, next_offset }));
+                return self.finish_operation(key, Ok(Response::Located { through, next_offset }));
             }
             (Work::Retention(_), Reply::Message(Message::ReadVersionReply(reply))) => {
                 self.handle_ledger_read_version(key, reply.version);
@@ -220,7 +220,7 @@ impl Session {
         self.ready.insert(Item::Operation(key));
     }
 
-    pub(super) fn finish_operation(&mut self, key: Key, result: Result<Answer, Error>) {
+    pub(super) fn finish_operation(&mut self, key: Key, result: Result<Response, Error>) {
         let operation = self.operations.remove(&key).expect("an operation ends once");
         self.alarms.clear(Item::Operation(key));
         let open: Vec<Key> = self

@@ -44,7 +44,7 @@ use self::state::{Asked, Group, PullFrom, Puller, Waiter};
 use super::ids::{CallId, Item, Key, Owner, PullerId};
 use super::request::state::{Ask, Reply};
 use super::request::unexpected;
-use super::results::Answer;
+use super::results::Response;
 use super::state::Session;
 use crate::Error;
 
@@ -455,7 +455,7 @@ impl Session {
         };
         self.pullers.get_mut(&puller).expect("looked up above").waiter = None;
         match waiter {
-            Waiter::Call(call) => self.complete(call, result.map(Answer::Pulled)),
+            Waiter::Call(call) => self.complete(call, result.map(Response::Pulled)),
             Waiter::Catalog => self.handle_catalog(cx, result),
             Waiter::Retention => self.handle_ledger(cx, result),
         }

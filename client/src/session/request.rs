@@ -22,7 +22,7 @@ use common::{
 
 use self::state::{Ask, Reply, Request};
 use super::ids::{Item, Key, Owner};
-use super::results::Answer;
+use super::results::Response;
 use super::state::Session;
 
 /// The response limit of a pull that is sent again only to ask for a watermark.
@@ -135,7 +135,7 @@ impl Session {
                 let place = request.rotation % holders.len().max(1);
                 holders.get(place).copied()
             }
-            Ask::Rows(read, _) => {
+            Ask::Rows(read) => {
                 let servers = self.cluster.table_servers(read.table);
                 if servers.is_empty() && !self.cluster.holders(read.table).is_empty() {
                     let refusal =
@@ -289,16 +289,9 @@ impl Session {
     fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
         let Request { owner, ask, rotation, .. } =
             self.forget_request(key).expect("a request is answered once");
-        if let (Ask::Rows(read, slot), Owner::Call(call)) = (ask, owner) {
-            let result = match reply {
-                Reply::Message(Message::Rows(rows)) => {
-                    *slot.lock().expect("nothing panics with the lock") = rows;
-                    Ok(Answer::ReadVersion(read.version))
-                }
-                other => Err(unexpected(other)),
-            };
-            self.table_rotation = rotation.wrapping_add(result.is_err().into());
-            return self.complete(call, result);
+        if matches!(ask, Ask::Rows(_)) {
+            let has_failed = !matches!(reply, Reply::Message(Message::Rows(_)));
+            self.table_rotation = rotation.wrapping_add(has_failed.into());
         }
         if let Reply::Message(Message::ReadVersionReply(reply)) = &reply {
             self.cluster.replica_shortage = None;
@@ -308,12 +301,13 @@ impl Session {
             Owner::Call(call) => {
                 let result = match reply {
                     Reply::Message(Message::ReadVersionReply(reply)) => {
-                        Ok(Answer::ReadVersion(reply.version))
+                        Ok(Response::ReadVersion(reply.version))
                     }
-                    Reply::Message(Message::ClusterView(view)) => Ok(Answer::Cluster(*view)),
-                    Reply::Message(Message::Joined(joined)) => Ok(Answer::Joined(joined.node)),
-                    Reply::Message(Message::MemberChanged(_)) => Ok(Answer::MemberChanged),
-                    Reply::Message(Message::StatusReply(reply)) => Ok(Answer::Status(reply.json)),
+                    Reply::Message(Message::ClusterView(view)) => Ok(Response::Cluster(*view)),
+                    Reply::Message(Message::Rows(rows)) => Ok(Response::Rows(rows)),
+                    Reply::Message(Message::Joined(joined)) => Ok(Response::Joined(joined.node)),
+                    Reply::Message(Message::MemberChanged(_)) => Ok(Response::MemberChanged),
+                    Reply::Message(Message::StatusReply(reply)) => Ok(Response::Status(reply.json)),
                     other => Err(unexpected(other)),
                 };
                 self.complete(call, result);

@@ -1,11 +1,10 @@
 //! The results of calls.
 
-use common::message::{ClusterView, StreamState};
+use common::message::{ClusterView, Rows, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
 
-use super::ids::CallId;
-use crate::{Batch, Error};
+use crate::Batch;
 
 /// A transaction that committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,55 +48,33 @@ pub struct TrimState {
 
 /// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The result of a commit.
+pub(crate) enum Response {
     Committed(Committed),
-    /// Reads at this version see every commit that was acknowledged before the call.
     ReadVersion(Version),
-    /// The result of a pull.
     Pulled(Pulled),
-    /// The result of a trim.
+    Rows(Rows),
     Trimmed(TrimState),
-    /// The states of streams, in the requested order.
+    /// In the requested order.
     Described(Vec<StreamState>),
-    /// The current epoch, proxies and log servers.
     Cluster(ClusterView),
-    /// A node's report: one JSON object.
+    /// One JSON object.
     Status(String),
     /// The membership or configuration change is durably recorded.
     MemberChanged,
-    /// A node has joined, under this number.
     Joined(NodeId),
-    /// The new stream's id.
     Created(StreamId),
-    /// All streams, by name.
     Streams(Vec<(String, StreamId)>),
-    /// The stream of a name, if there is one.
     Resolved(Option<StreamId>),
-    /// A pull after `through` begins at the requested seek target, with `next_offset`.
+    /// A pull after `through` begins at the seek target, with `next_offset`.
     Located {
-        /// All records through this version precede the target.
         through: Version,
-        /// The first offset after `through`.
         next_offset: Offset,
     },
-    /// The cursor's current state.
     Cursor(Cursor),
     /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
     Retained,
-    /// Each stream's cursors, policy and floor.
     Retention(Vec<(StreamId, Retention)>),
-    /// Retention is enforced.
     Enforced(Enforced),
-}
-
-/// The end of a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Completion {
-    /// The call.
-    pub call: CallId,
-    /// Its result.
-    pub result: Result<Answer, Error>,
 }
 
 /// The result of enforcing a stream's retention.

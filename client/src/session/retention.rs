@@ -28,7 +28,7 @@ use super::ids::{CallId, Item, Key, Owner};
 use super::operation::state::{Operation, TrimWork, Work};
 use super::pull::state::{PullFrom, Waiter};
 use super::request::state::Ask;
-use super::results::{Answer, Enforced, Pulled};
+use super::results::{Enforced, Pulled, Response};
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
@@ -42,7 +42,7 @@ const STALE_MIN: u64 = 256;
 
 /// The next step of a call.
 enum Decision {
-    Answer(Result<Answer, Error>),
+    Answer(Result<Response, Error>),
     Ask(Ask),
     Commit(Vec<Change>, Outcome),
     Trim(StreamId, Version, Option<Enforced>),
@@ -304,7 +304,7 @@ impl Session {
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         // The alarm may have passed while the commit was waited for.
         let deadline = self.operations[&key].deadline;
@@ -314,7 +314,7 @@ impl Session {
         work.is_committing = false;
         work.attempts += 1;
         let committed = match result {
-            Ok(Answer::Committed(committed)) => committed,
+            Ok(Response::Committed(committed)) => committed,
             Ok(other) => panic!("{other:?} answers no commit"),
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld)
@@ -334,10 +334,10 @@ impl Session {
             Err(error) => return self.finish_operation(key, Err(error)),
         };
         let trim = match outcome.expect("a commit has an outcome") {
-            Outcome::Done => return self.finish_operation(key, Ok(Answer::Retained)),
+            Outcome::Done => return self.finish_operation(key, Ok(Response::Retained)),
             Outcome::Cursor(cursor) => {
                 let cursor = Cursor { renewed: committed.commit_time, ..cursor };
-                return self.finish_operation(key, Ok(Answer::Cursor(cursor)));
+                return self.finish_operation(key, Ok(Response::Cursor(cursor)));
             }
             Outcome::Again => {
                 (work.read_version, work.has_written) = (None, true);

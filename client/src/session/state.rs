@@ -17,11 +17,13 @@ use super::ids::{CallId, Item, Key, LaneId, PullerId};
 use super::lane::state::Lane;
 use super::operation::state::Operation;
 use super::pull::state::Puller;
-use super::request::state::{Request, RowsSlot};
-use super::results::Completion;
+use super::request::state::Request;
+use super::results::Response;
 use super::retention::state::RetentionFollower;
 use super::shared_read::state::SharedReads;
 use super::window::Window;
+use crate::Error;
+use crate::released::Completion;
 use crate::transaction::Sealed;
 
 /// A client's session with a cluster.
@@ -64,7 +66,9 @@ pub struct Session {
     pub(super) table_rotation: usize,
     pub(super) last_key: u64,
     pub(super) last_request: u64,
-    pub(super) done: Vec<Completion>,
+    pub(super) done: Vec<(CallId, Result<Response, Error>)>,
+    /// The buffer that the result of [`Session::drain`] borrows.
+    pub(crate) drained: Vec<Completion>,
 }
 
 /// A call that waits for its turn.
@@ -85,5 +89,5 @@ pub(super) enum Task {
     Configure(Box<Reconfiguration>),
     Join(Box<NodeCard>),
     Operation(Operation),
-    Rows(Box<ReadRows>, RowsSlot),
+    Rows(Box<ReadRows>),
 }

@@ -12,7 +12,7 @@ use common::{Class, Code, Cx, Mark, Position, RequestId};
 use super::state::Commit;
 use crate::Error;
 use crate::session::ids::{CallId, Owner};
-use crate::session::results::{Answer, Committed};
+use crate::session::results::{Committed, Response};
 use crate::session::state::{Session, Task, Waiting};
 use crate::transaction::{IdChoice, Sealed};
 
@@ -134,7 +134,7 @@ impl Session {
         for (((call, _), offset), after) in appends.iter().zip(&all.offsets).zip(0..) {
             let position = Position { index: all.position.index + after, ..all.position };
             let own = Committed { position, commit_time: all.commit_time, offsets: vec![*offset] };
-            self.complete(*call, Ok(Answer::Committed(own)));
+            self.complete(*call, Ok(Response::Committed(own)));
         }
     }
 

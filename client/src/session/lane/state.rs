@@ -7,13 +7,13 @@ use common::{Endpoint, Epoch};
 
 use crate::Error;
 use crate::session::ids::{Key, LaneId, Owner};
-use crate::session::results::Answer;
+use crate::session::results::Response;
 
 #[derive(Clone, Debug)]
 pub(super) struct Element {
     pub(super) key: Key,
     pub(super) owner: Owner,
-    pub(super) result: Option<Result<Answer, Error>>,
+    pub(super) result: Option<Result<Response, Error>>,
 }
 
 /// Elements in the order of their calls.

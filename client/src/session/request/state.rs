@@ -1,14 +1,14 @@
 //! The state of one request.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
     ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
-    ReadRows, ReadVersionRequest, Rows, Status, Trim,
+    ReadRows, ReadVersionRequest, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -20,9 +20,6 @@ use crate::session::timeout::{PATIENCE_DOUBLINGS_MAX, patience_ms};
 
 /// Longer than a node holds a read of rows, so that a large response is rarely requested twice.
 const ROWS_WAIT_MS: u64 = 2000;
-
-/// Receives the rows of a read, because `Answer` cannot gain a variant.
-pub(crate) type RowsSlot = Arc<Mutex<Rows>>;
 
 /// The content of a request.
 #[derive(Clone, Debug)]
@@ -40,7 +37,7 @@ pub(in crate::session) enum Ask {
     /// Sent to the leader.
     Configure(Box<Reconfiguration>),
     /// Sent to a node that serves the table.
-    Rows(Box<ReadRows>, RowsSlot),
+    Rows(Box<ReadRows>),
     /// Sent to any replica of the id stream.
     FindId {
         id: IdempotencyId,
@@ -97,7 +94,7 @@ impl Ask {
             Self::ReadVersion => ReadVersionRequest { request }.into(),
             Self::Cluster => FindCluster { request }.into(),
             Self::Status => Status { request }.into(),
-            Self::Rows(read, _) => {
+            Self::Rows(read) => {
                 let mut read = read.clone();
                 read.request = request;
                 Message::ReadRows(read)

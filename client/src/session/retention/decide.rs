@@ -12,7 +12,7 @@ use super::{AGAIN_MAX, Decision, STALE_MIN, places};
 use crate::Error;
 use crate::session::ids::Key;
 use crate::session::request::state::Ask;
-use crate::session::results::{Answer, Enforced};
+use crate::session::results::{Enforced, Response};
 use crate::session::state::Session;
 
 impl Session {
@@ -34,7 +34,7 @@ impl Session {
             Want::List => {
                 let all = self.retention.ledger.iter();
                 let all = all.map(|(stream, entry)| (stream, entry.clone())).collect();
-                Decision::Answer(Ok(Answer::Retention(all)))
+                Decision::Answer(Ok(Response::Retention(all)))
             }
             Want::Create(NewCursor { name, start, lease_ms, expiry, .. }) => {
                 let through = match start {
@@ -68,7 +68,7 @@ impl Session {
                 Some(cursor)
                     if from.is_none() && cursor.lease_ms == 0 && through <= cursor.through =>
                 {
-                    Decision::Answer(Ok(Answer::Cursor(*cursor)))
+                    Decision::Answer(Ok(Response::Cursor(*cursor)))
                 }
                 Some(cursor) => {
                     let through = through.max(cursor.through);
@@ -82,7 +82,7 @@ impl Session {
                 Decision::Commit(vec![Change::drop_cursor(stream, &name)], Outcome::Done)
             }
             Want::Policy(policy) | Want::ManagedPolicy(policy) if policy == entry.policy => {
-                Decision::Answer(Ok(Answer::Retained))
+                Decision::Answer(Ok(Response::Retained))
             }
             Want::Policy(policy) | Want::ManagedPolicy(policy) => {
                 Decision::Commit(vec![Change::policy(stream, policy)], Outcome::Done)
@@ -153,7 +153,7 @@ impl Session {
             return Decision::Commit(changes, Outcome::Enforced(enforced));
         }
         if self.retention.trimmed.get(&stream).is_some_and(|done| *done >= floor) {
-            return Decision::Answer(Ok(Answer::Enforced(enforced)));
+            return Decision::Answer(Ok(Response::Enforced(enforced)));
         }
         Decision::Trim(stream, floor, Some(enforced))
     }
@@ -195,7 +195,7 @@ impl Session {
         let again =
             if ledger.stale_count() > stale_max { ledger.oldest(AGAIN_MAX) } else { vec![] };
         if again.is_empty() || has_written {
-            return Decision::Answer(Ok(Answer::Retained));
+            return Decision::Answer(Ok(Response::Retained));
         }
         Decision::Commit(again, Outcome::Again)
     }

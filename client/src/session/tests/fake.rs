@@ -12,7 +12,7 @@ use common::catalog::StreamDefinition;
 use common::message::{
     ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Described, FoundId,
     FoundSection, IdFound, Located, Message, Place, Pull, Pulled, PulledBlock, PulledVersion,
-    Pulling, ReadVersionReply, Refused, StreamState, Trimmed,
+    Pulling, ReadVersionReply, Refused, Row, Rows, StreamState, Trimmed,
 };
 use common::record::{Section, decode_records};
 use common::retention::Change;
@@ -459,6 +459,14 @@ impl Fake {
                     let request = find.request;
                     self.reply(to, from, IdFound { request, found, through, forgotten_through });
                 }
+            }
+            Message::ReadRows(read) => {
+                let key = read.query.begin.clone();
+                let position = Position { version: read.version, index: 0 };
+                let mut rows = Rows::default();
+                rows.request = read.request;
+                rows.rows.push(Row::new(key.clone(), key, position));
+                self.reply(to, from, Message::Rows(rows));
             }
             other => panic!("a client does not say {}", other.name()),
         }

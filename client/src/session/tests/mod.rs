@@ -4,4 +4,6 @@ mod fake;
 mod pulls;
 mod random;
 mod retention;
+mod rows;
 mod scripted;
+mod shell;
