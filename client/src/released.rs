@@ -75,7 +75,7 @@ pub struct Completion {
 impl Session {
     /// Registers the shell's new connection to a node; `me` is this client's new incarnation.
     pub fn connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
-        self.handle(cx, Input::Connected { node, me });
+        self.handle(cx, Input::Connected { node, me, protocol: wire::PROTOCOL_MIN });
     }
 
     /// Takes one event.

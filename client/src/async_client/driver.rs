@@ -232,10 +232,12 @@ impl Driver {
                     match self.links.handle_frame(id, &frame) {
                         Heard::Nothing => {}
                         Heard::Linked(hello, me) => {
-                            self.drive(|session, cx| {
-                                session.handle(cx, Input::Connected { node: hello.peer, me })
-                            });
-                            self.session.set_protocol(hello.peer.node, hello.protocol_max);
+                            let input = Input::Connected {
+                                node: hello.peer,
+                                me,
+                                protocol: hello.protocol_max,
+                            };
+                            self.drive(|session, cx| session.handle(cx, input));
                         }
                         Heard::Message(envelope) => self.handle_message(envelope),
                     }

@@ -100,10 +100,11 @@ const LANES_MAX: usize = 4096;
 /// An event that the shell reports to its session.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// A new connection, on which this client is `me`.
+    /// A new connection, on which this client is `me`. `protocol` is the node's highest version.
     Connected {
         node: Peer,
         me: Endpoint,
+        protocol: u16,
     },
     Disconnected(Peer),
     Message {
@@ -376,7 +377,9 @@ impl Session {
     /// Takes one event.
     pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) {
         match input {
-            Input::Connected { node, me } => self.handle_connected(cx, node, me),
+            Input::Connected { node, me, protocol } => {
+                self.handle_connected(cx, node, me, protocol)
+            }
             Input::Message { from, epoch, message } => {
                 if self.cluster.reaches(from) {
                     self.handle_message(cx, from, epoch, message);
@@ -391,12 +394,13 @@ impl Session {
         self.pump(cx);
     }
 
-    fn handle_connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint) {
+    fn handle_connected(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint, protocol: u16) {
         if let Some(before) = self.cluster.peer_at(node.node) {
             // Another address leads to the same node, which forgets the old connection's requests.
             self.handle_peer_down(cx, before);
         }
         self.cluster.connect(node, me);
+        self.set_protocol(node.node, protocol);
         // A node sends view changes only to clients that have requested a view from it.
         let request = self.number_request();
         cx.send(node.endpoint(Role::Node), Epoch::ZERO, FindCluster { request });

@@ -221,6 +221,12 @@ impl Fake {
     }
 
     pub(super) fn connect(&mut self, node: NodeId) {
+        let me = self.link(node);
+        self.drive(|session, cx| session.connected(cx, peer(node), me));
+    }
+
+    /// Makes a connection without telling the session. Returns the client's end.
+    pub(super) fn link(&mut self, node: NodeId) -> Endpoint {
         self.incarnation += 1;
         let me = Endpoint {
             node: CLIENT,
@@ -229,7 +235,7 @@ impl Fake {
         };
         self.cut(node);
         self.linked.insert(node, me.incarnation);
-        self.drive(|session, cx| session.connected(cx, peer(node), me));
+        me
     }
 
     /// Loses what is on its way to or from a node.
