@@ -66,3 +66,9 @@ pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled,
 pub use slice::Slice;
 pub use transaction::{Repeat, Transaction};
 pub use view::{View, ViewLoader};
+
+/// For the crates of this workspace. Any release may change it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
+}

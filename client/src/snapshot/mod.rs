@@ -14,6 +14,7 @@ mod compact;
 mod format;
 mod keys;
 mod manifest;
+pub(crate) mod table_reader;
 mod tables;
 
 use common::message::{Place, StreamState};
@@ -42,13 +43,7 @@ pub async fn load<S: Default>(
     apply: impl Fn(&mut S, &RecordRun) -> Result<(), Error>,
 ) -> Result<(S, Version), Error> {
     restarting(|| async {
-        let mut snapshots = Vec::new();
-        for stream in streams.iter().copied() {
-            let snapshot = Snapshot::latest(handle, stream).await?;
-            let complete = snapshot.filter(Snapshot::is_complete);
-            snapshots.push(complete.unwrap_or_else(|| Snapshot { stream, ..Snapshot::default() }));
-        }
-        let through = snapshots.iter().map(|snapshot| snapshot.through).max().unwrap_or_default();
+        let (snapshots, through) = latest_complete(handle, streams).await?;
         let mut state = S::default();
         for snapshot in &snapshots {
             let mut scan = Scan::new(handle, snapshot, through).await?;
@@ -251,6 +246,21 @@ impl<'a> Scan<'a> {
         let batches = pulled.batches.iter().filter(|batch| batch.version <= self.through);
         Ok(Some(batches.flat_map(|batch| batch.runs()).collect()))
     }
+}
+
+/// Each stream's newest snapshot, or an empty one unless that is complete, and their highest version.
+async fn latest_complete(
+    handle: &SessionHandle,
+    streams: &[StreamId],
+) -> Result<(Vec<Snapshot>, Version), Error> {
+    let mut snapshots = Vec::new();
+    for stream in streams.iter().copied() {
+        let snapshot = Snapshot::latest(handle, stream).await?;
+        let complete = snapshot.filter(Snapshot::is_complete);
+        snapshots.push(complete.unwrap_or_else(|| Snapshot { stream, ..Snapshot::default() }));
+    }
+    let through = snapshots.iter().map(|snapshot| snapshot.through).max().unwrap_or_default();
+    Ok((snapshots, through))
 }
 
 /// The stream's state at a new read version.

@@ -440,14 +440,7 @@ impl Fake {
                 self.reply(to, from, reply);
             }
             Message::Describe(describe) => {
-                let states = describe.streams.iter().map(|stream| StreamState {
-                    stream: *stream,
-                    first_offset: Offset(0),
-                    next_offset: self.offsets.get(stream).copied().unwrap_or_default(),
-                    trimmed_through: self.trimmed(to.node, *stream),
-                    last_version: Version(0),
-                    bytes: to.node.0,
-                });
+                let states = describe.streams.iter().map(|stream| self.describe(to.node, *stream));
                 let reply = Described { request: describe.request, streams: states.collect() };
                 self.reply(to, from, reply);
             }
@@ -599,6 +592,26 @@ impl Fake {
         }
         let position = Position { version, index: 0 };
         CommitOutcome::Committed { position, commit_time: WallTime(0), base_offsets }
+    }
+
+    fn describe(&self, node: NodeId, stream: StreamId) -> StreamState {
+        let mut state = StreamState {
+            stream,
+            first_offset: Offset(0),
+            next_offset: self.offsets.get(&stream).copied().unwrap_or_default(),
+            trimmed_through: self.trimmed(node, stream),
+            last_version: Version(0),
+            bytes: node.0,
+        };
+        for entry in &self.log {
+            for (_, base, count, _) in entry.sections.iter().filter(|section| section.0 == stream) {
+                state.last_version = entry.version;
+                if entry.version <= state.trimmed_through {
+                    state.first_offset = base.plus(u64::from(*count));
+                }
+            }
+        }
+        state
     }
 
     fn trimmed(&self, node: NodeId, stream: StreamId) -> Version {

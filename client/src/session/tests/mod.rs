@@ -7,3 +7,4 @@ mod retention;
 mod rows;
 mod scripted;
 mod shell;
+mod table_reader;

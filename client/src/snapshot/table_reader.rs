@@ -1,0 +1,281 @@
+//! Follows compacted streams: their snapshots, then their changes, and the snapshots again after a trim.
+//!
+//! ```text
+//! new --> needs a load --load, resume--> following --next--> changes
+//!               ^---------- trimmed ---------'
+//! ```
+//!
+//! 1. Changes continue exactly at the version of the load, the resume or the previous changes.
+//! 2. A load after a trim gets past the reader's version, or fails. So a caller's loop ends.
+//! 3. Any future may be dropped: a load starts over, and no change is lost.
+//!
+//! The caller starts each load, because it decides what happens to the old rows meanwhile.
+
+use common::catalog::{Catalog, Entry, priority_name};
+use common::message::StreamState;
+use common::{Code, Offset, StreamId, Version};
+
+use super::{RESTARTS_MAX, Scan, Snapshot, describe, latest_complete};
+use crate::handle::{Reader, SessionHandle};
+use crate::{Batch, Error, PullFrom, Pulled, RecordRun};
+
+/// A resumable position in some compacted streams.
+#[derive(Debug)]
+pub struct TableReader {
+    handle: SessionHandle,
+    streams: Vec<StreamId>,
+    pull_from: fn(Vec<StreamId>, Version) -> PullFrom,
+    table: Option<Table>,
+    through: Version,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    New,
+    Following(Reader),
+    Trimmed(Error),
+}
+
+/// What follows a reader's version.
+#[derive(Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Update {
+    /// The next versions.
+    Changes(Pulled),
+    /// The reader is new, or its next records are trimmed.
+    NeedsLoad,
+}
+
+/// Receives the records of a load.
+#[expect(async_fn_in_trait, reason = "a load is `Send` exactly if its sink's futures are")]
+pub trait SnapshotSink {
+    /// May refuse a [table](TableReader::table) before any of it is read.
+    async fn admit(&mut self, _table: &StreamState) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Drops all records so far. It is called again if a compaction replaces a snapshot during the load.
+    fn begin(&mut self, through: Version) -> Result<(), Error>;
+    /// Takes the next records. Streams come one after another.
+    async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error>;
+    /// All records have arrived. The load can still fail, but a reader can resume after them.
+    fn end(&mut self) {}
+}
+
+/// See [`TableReader::table`].
+#[derive(Debug)]
+pub struct TableOptions {
+    /// The table's stream.
+    pub id: StreamId,
+    /// What errors call it.
+    pub name: String,
+    /// See [`PullFrom::bytes_max`].
+    pub pull_bytes_max: u64,
+    /// How a load fails if a restore or salvage has lost rows.
+    pub lost_rows_code: Code,
+}
+
+impl TableReader {
+    /// Reads any streams. `pull_from` is [`PullFrom::after`] with the caller's options.
+    #[must_use]
+    pub const fn new(
+        handle: SessionHandle,
+        streams: Vec<StreamId>,
+        pull_from: fn(Vec<StreamId>, Version) -> PullFrom,
+    ) -> Self {
+        Self { handle, streams, pull_from, table: None, through: Version::ZERO, state: State::New }
+    }
+
+    /// Reads one table, and fails with [`Code::UnknownStream`] instead of passing its deletion.
+    #[must_use]
+    pub fn table(handle: SessionHandle, options: TableOptions) -> Self {
+        let reader = Self::new(handle, vec![options.id], PullFrom::after);
+        Self { table: Some(Table { options, priority_stream: None }), ..reader }
+    }
+
+    /// Passes all records through the newest snapshot's version to `sink`, and follows from there. That
+    /// version is zero without a snapshot. Fails with [`Code::Trimmed`] if no snapshot covers a trim.
+    pub async fn load(&mut self, sink: &mut impl SnapshotSink) -> Result<(), Error> {
+        let loaded = self.read_snapshots(sink).await;
+        // Also after a failure, which a deletion may have caused.
+        self.read_catalog().await?;
+        let through = loaded?;
+        match &self.state {
+            State::Trimmed(error) if through <= self.through => Err(error.clone()),
+            _ => self.open(through).await,
+        }
+    }
+
+    /// Follows for a caller that has all records through `through`.
+    pub async fn resume(&mut self, through: Version) -> Result<(), Error> {
+        self.read_catalog().await?;
+        self.open(through).await
+    }
+
+    /// Waits as [`Reader::next`] does. After an error, load or resume.
+    pub async fn next(&mut self, want: Version) -> Result<Update, Error> {
+        let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
+        let pulled = reader.next(want).await;
+        self.advance(pulled)
+    }
+
+    /// Like [`TableReader::next`], but also returns a watermark below `want`.
+    #[cfg(feature = "face")]
+    pub(crate) async fn next_or_watermark(&mut self, want: Version) -> Result<Update, Error> {
+        let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
+        let pulled = reader.pull(want).await.ok_or_else(crate::handle::closed)?;
+        self.advance(pulled)
+    }
+
+    /// Forgets the `want` of earlier calls, which otherwise still applies.
+    pub async fn reset_want(&mut self) -> Result<(), Error> {
+        assert!(self.is_following(), "{:?} at {} has no pull", self.state, self.through);
+        self.open(self.through).await
+    }
+
+    /// The caller has got all records through this version, and no later ones.
+    #[must_use]
+    pub const fn through(&self) -> Version {
+        self.through
+    }
+
+    /// Whether it needs no load.
+    #[must_use]
+    pub const fn is_following(&self) -> bool {
+        matches!(self.state, State::Following(_))
+    }
+
+    /// The stream of the table's priority requests. It is known if it existed at the reader's version.
+    #[must_use]
+    pub fn priority_stream(&self) -> Option<StreamId> {
+        self.table.as_ref()?.priority_stream
+    }
+
+    async fn read_snapshots(&self, sink: &mut impl SnapshotSink) -> Result<Version, Error> {
+        if let Some(table) = &self.table {
+            let state = table.describe_complete(&self.handle).await?;
+            sink.admit(&state).await?;
+        }
+        let mut restarts = 0;
+        loop {
+            match self.scan(sink).await {
+                Err(error) if error.code() == Code::Trimmed && restarts < RESTARTS_MAX => {
+                    restarts += 1
+                }
+                scanned => return scanned,
+            }
+        }
+    }
+
+    async fn scan(&self, sink: &mut impl SnapshotSink) -> Result<Version, Error> {
+        let (snapshots, through) = latest_complete(&self.handle, &self.streams).await?;
+        sink.begin(through)?;
+        for snapshot in &snapshots {
+            let mut scan = Scan::new(&self.handle, snapshot, through).await?;
+            while let Some(runs) = scan.next().await? {
+                sink.extend(&runs).await?;
+            }
+        }
+        sink.end();
+        Ok(through)
+    }
+
+    /// A pull misses what the catalog has gained before its start.
+    async fn read_catalog(&mut self) -> Result<(), Error> {
+        let Some(table) = &mut self.table else { return Ok(()) };
+        let id = table.options.id;
+        let read = move |catalog: &Catalog| {
+            (!catalog.is_deleted(id)).then(|| catalog.find(&priority_name(id)))
+        };
+        table.priority_stream = self.handle.catalog(read).await?.ok_or_else(|| table.deleted())?;
+        Ok(())
+    }
+
+    async fn open(&mut self, after: Version) -> Result<(), Error> {
+        let from = match &self.table {
+            // Without the catalog, a deleted table would stay readable.
+            Some(Table { options, .. }) => {
+                PullFrom::after(vec![options.id, StreamId::CATALOG], after)
+                    .bytes_max(options.pull_bytes_max)
+            }
+            None => (self.pull_from)(self.streams.clone(), after),
+        };
+        self.state = State::Following(self.handle.reader(from).await?);
+        self.through = after;
+        Ok(())
+    }
+
+    fn advance(&mut self, pulled: Result<Pulled, Error>) -> Result<Update, Error> {
+        let mut pulled = match pulled {
+            Err(error) if error.code() == Code::Trimmed => {
+                self.state = State::Trimmed(error);
+                return Ok(Update::NeedsLoad);
+            }
+            pulled => pulled?,
+        };
+        // `after` is higher if the pull has skipped watermarks without records.
+        let Pulled { mut after, through, .. } = pulled;
+        assert!(
+            self.through <= after && after < through,
+            "{} <= {after} < {through}",
+            self.through
+        );
+        for batch in &mut pulled.batches {
+            assert!(
+                after < batch.version && batch.version <= through,
+                "{after} < {} <= {through}",
+                batch.version
+            );
+            after = batch.version;
+            if let Some(table) = &mut self.table {
+                // The pull has passed these versions, so it must not deliver later ones.
+                table.take_catalog(batch).inspect_err(|_| self.state = State::New)?;
+            }
+        }
+        pulled.after = core::mem::replace(&mut self.through, through);
+        Ok(Update::Changes(pulled))
+    }
+}
+
+/// What the catalog says about a table.
+#[derive(Debug)]
+struct Table {
+    options: TableOptions,
+    priority_stream: Option<StreamId>,
+}
+
+impl Table {
+    /// Fails if records were deleted other than by compaction. Loading again would not help.
+    async fn describe_complete(&self, handle: &SessionHandle) -> Result<StreamState, Error> {
+        let TableOptions { id, name, lost_rows_code, .. } = &self.options;
+        // Before the manifest, because a compaction trims last.
+        let (state, _) = describe(handle, *id).await?;
+        let first = state.first_offset;
+        let covers = |latest: Snapshot| latest.is_complete() && latest.covers(first);
+        if first > Offset::ZERO && !Snapshot::latest(handle, *id).await?.is_some_and(covers) {
+            let detail = format!("table {name} lacks its records before {first}");
+            return Err(Error::new(*lost_rows_code, detail));
+        }
+        Ok(state)
+    }
+
+    /// Removes the catalog's block, and fails if it deletes the table.
+    fn take_catalog(&mut self, batch: &mut Batch) -> Result<(), Error> {
+        for block in batch.blocks.extract_if(.., |block| block.stream == StreamId::CATALOG) {
+            for delivered in block.records()? {
+                let entry = Entry::from_record(&delivered.record)?;
+                if entry.is_deletion() && entry.stream == self.options.id {
+                    return Err(self.deleted());
+                }
+                if entry.name == Some(priority_name(self.options.id)) {
+                    self.priority_stream = Some(entry.stream);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn deleted(&self) -> Error {
+        Error::new(Code::UnknownStream, format!("table {} was deleted", self.options.name))
+    }
+}
