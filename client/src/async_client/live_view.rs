@@ -1,28 +1,30 @@
 //! A view that follows the log by itself.
 
-use common::{Code, StreamId, Version};
+use common::{StreamId, Version};
 
-use super::{Client, Pull};
+use super::Client;
+use crate::snapshot::table_reader::{SnapshotSink, TableReader, Update};
 use crate::view::ViewLoader;
-use crate::{Error, ReadTransaction, View, snapshot};
+use crate::{Error, PullFrom, ReadTransaction, RecordRun, View};
 
 /// A [`View`] and the pull that feeds it.
 #[derive(Debug)]
 pub struct LiveView {
     view: View,
-    pull: Pull,
-    streams: Vec<StreamId>,
+    reader: TableReader,
+    client: Client,
 }
 
 impl LiveView {
     pub(super) async fn open(client: &Client, mut streams: Vec<StreamId>) -> Result<Self, Error> {
+        client.check_open()?;
         streams.sort_unstable();
         streams.dedup();
-        Ok(Self {
-            view: View::new(),
-            pull: client.pull(streams.clone(), Version::ZERO).await?,
-            streams,
-        })
+        let pull_from = |streams, after| PullFrom::after(streams, after).until_deleted();
+        let mut reader = TableReader::new(client.handle().clone(), streams, pull_from);
+        // Unlike a snapshot, the log has the earlier versions too.
+        reader.resume(Version::ZERO).await?;
+        Ok(Self { view: View::new(), reader, client: client.clone() })
     }
 
     /// The view, as far as it has followed the log.
@@ -40,27 +42,22 @@ impl LiveView {
     /// trimmed what comes next, the view is reloaded from snapshots, and earlier versions count as pruned.
     ///
     /// # Errors
-    /// As [`Pull::next`].
+    /// As [`Pull::next`](super::Pull::next).
     pub async fn reach(&mut self, version: Version) -> Result<(), Error> {
         while self.view.through() < version {
-            match self.pull.next_until(version).await {
-                Ok(pulled) => self.view.follow(&pulled.batches, pulled.through)?,
-                Err(error) if error.code() == Code::Trimmed => self.reload(error).await?,
-                Err(error) => return Err(error),
+            // The view has refused a malformed record. Later versions must not hide that gap.
+            if self.view.through() < self.reader.through() {
+                self.reader.resume(self.view.through()).await?;
+            }
+            match self.reader.next_or_watermark(version).await? {
+                Update::Changes(pulled) => self.view.follow(&pulled.batches, pulled.through)?,
+                Update::NeedsLoad => {
+                    let mut loader = ViewLoader::default();
+                    self.reader.load(&mut loader).await?;
+                    self.view = loader.finish(self.reader.through());
+                }
             }
         }
-        Ok(())
-    }
-
-    async fn reload(&mut self, trimmed: Error) -> Result<(), Error> {
-        let client = self.pull.client();
-        let (loader, through) =
-            snapshot::load(client.handle(), &self.streams, ViewLoader::apply).await?;
-        if through <= self.view.through() {
-            return Err(trimmed);
-        }
-        self.pull = client.pull(self.streams.clone(), through).await?;
-        self.view = loader.finish(through);
         Ok(())
     }
 
@@ -69,9 +66,19 @@ impl LiveView {
     /// # Errors
     /// When there is no read version, or the log can't be followed to it.
     pub async fn begin(&mut self) -> Result<ReadTransaction, Error> {
-        let client: Client = self.pull.client().clone();
-        let version = client.read_version().await?;
+        let version = self.client.read_version().await?;
         self.reach(version).await?;
         Ok(ReadTransaction::new(version.max(self.view.pruned_below())))
+    }
+}
+
+impl SnapshotSink for ViewLoader {
+    fn begin(&mut self, _through: Version) -> Result<(), Error> {
+        *self = Self::default();
+        Ok(())
+    }
+
+    async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
+        runs.iter().try_for_each(|run| self.apply(run))
     }
 }

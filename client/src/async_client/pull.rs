@@ -11,12 +11,13 @@ use crate::session::Pulled;
 #[derive(Debug)]
 pub struct Pull {
     reader: Reader,
-    client: Client,
+    /// Keeps the session running.
+    _client: Client,
 }
 
 impl Pull {
     pub(super) const fn new(client: Client, reader: Reader) -> Self {
-        Self { reader, client }
+        Self { reader, _client: client }
     }
 
     /// Waits for the next versions, or returns only a watermark if none arrive for a while. The future may be
@@ -36,9 +37,5 @@ impl Pull {
     /// As [`Pull::next`].
     pub async fn next_until(&mut self, want: Version) -> Result<Pulled, Error> {
         self.reader.pull(want).await.ok_or_else(closed)?
-    }
-
-    pub(super) const fn client(&self) -> &Client {
-        &self.client
     }
 }
