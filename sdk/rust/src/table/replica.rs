@@ -9,11 +9,11 @@
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use client::handle::{Reader, SessionHandle};
-use client::snapshot::Snapshot;
-use client::{Batch, Error, PullFrom, Pulled, View, ViewLoader, snapshot};
-use common::catalog::{Entry, priority_name};
-use common::{Code, Offset, StreamId, Version};
+use client::handle::SessionHandle;
+use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
+use client::{Error, Pulled, RecordRun, View, ViewLoader, snapshot};
+use common::message::StreamState;
+use common::{Code, StreamId, Version};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
@@ -47,8 +47,8 @@ struct Source {
 #[derive(Default)]
 struct State {
     view: View,
-    /// Continues after the view. `None` during a fetch, and if the table is not loaded.
-    reader: Option<Reader>,
+    /// Continues after the view. `None` during a fetch, before the first, and after a failure.
+    reader: Option<TableReader>,
     /// Records applied since the view was last up to date. `None` if it never was.
     records_behind: Option<usize>,
     fetch: Option<Fetch>,
@@ -58,7 +58,13 @@ type Fetch = Shared<BoxFuture<'static, Result<(), Error>>>;
 
 enum Fetched {
     Snapshot(View),
-    Changes(Pulled),
+    Update(Update),
+}
+
+/// Builds a view within the limits of its source.
+struct Loader {
+    source: Arc<Source>,
+    rows: ViewLoader,
 }
 
 impl Replica {
@@ -106,7 +112,9 @@ impl Replica {
         for _ in 0..2 {
             let fetch = {
                 let state = &mut *lock(&self.state);
-                if state.reader.is_none() && state.fetch.is_none() {
+                if !state.reader.as_ref().is_some_and(TableReader::is_following)
+                    && state.fetch.is_none()
+                {
                     return;
                 }
                 let next = state.view.through().plus(1);
@@ -156,22 +164,26 @@ impl Source {
     async fn fetch(
         self: Arc<Self>,
         replica: Weak<Replica>,
-        reader: Option<Reader>,
+        reader: Option<TableReader>,
         want: Version,
     ) -> Result<(), Error> {
-        let is_loaded = reader.is_some();
-        let fetched = match reader {
-            Some(mut reader) => {
-                reader.next(want).await.map(|pulled| (Fetched::Changes(pulled), reader))
-            }
-            None => self.load().await,
+        let mut reader = reader.unwrap_or_else(|| self.reader());
+        let fetched = if reader.is_following() {
+            reader.next(want).await.map(Fetched::Update)
+        } else {
+            let mut loader = Loader { source: self.clone(), rows: ViewLoader::default() };
+            let loaded = reader.load(&mut loader).await;
+            loaded.map(|()| Fetched::Snapshot(loader.rows.finish(reader.through())))
         };
+        if let Some(stream) = reader.priority_stream() {
+            *lock(&self.priority_stream) = Some(stream);
+        }
         let replica = replica.upgrade().expect("only the replica's readers poll this");
         let mut state = lock(&replica.state);
         let State { view, records_behind, .. } = core::mem::take(&mut *state);
-        let (view, reader) = match fetched {
-            Ok((Fetched::Snapshot(view), reader)) => (view, reader),
-            Ok((Fetched::Changes(pulled), reader)) => {
+        state.view = match fetched {
+            Ok(Fetched::Snapshot(view)) => view,
+            Ok(Fetched::Update(Update::Changes(pulled))) => {
                 let blocks = pulled.batches.iter().flat_map(|batch| &batch.blocks);
                 let count: usize = blocks.map(|block| block.record_count as usize).sum();
                 if records_behind > Some(CATCH_UP_RECORDS + 4 * view.key_count())
@@ -180,10 +192,10 @@ impl Source {
                     return Ok(());
                 }
                 state.records_behind = records_behind.map(|behind| behind + count);
-                (self.apply(view, pulled)?, reader)
+                self.apply(view, pulled)?
             }
             // Compaction has overtaken the view. The next fetch loads the snapshot.
-            Err(error) if is_loaded && error.code() == Code::Trimmed => return Ok(()),
+            Ok(Fetched::Update(Update::NeedsLoad)) => View::new(),
             Err(error) if error.code() == Code::Trimmed => {
                 return Err(Error::new(
                     Code::TooOld,
@@ -192,53 +204,18 @@ impl Source {
             }
             Err(error) => return Err(error),
         };
-        (state.view, state.reader) = (view, Some(reader));
+        state.reader = Some(reader);
         Ok(())
     }
 
-    async fn load(&self) -> Result<(Fetched, Reader), Error> {
-        let table = self.table.id;
-        let loaded = self.load_snapshot().await;
-        let found = self.session.catalog(move |catalog| {
-            (catalog.is_deleted(table), catalog.find(&priority_name(table)))
-        });
-        match found.await? {
-            (true, _) => return Err(self.deleted()),
-            (false, stream) => *lock(&self.priority_stream) = stream,
-        }
-        let (loader, through) = loaded?;
-        // Without the catalog, a deleted table would stay readable here.
-        let from =
-            PullFrom::after(vec![table, StreamId::CATALOG], through).bytes_max(self.pull_bytes_max);
-        Ok((Fetched::Snapshot(loader.finish(through)), self.session.reader(from).await?))
-    }
-
-    async fn load_snapshot(&self) -> Result<(ViewLoader, Version), Error> {
-        let Self { session, table, .. } = self;
-        let state = session.describe_at(vec![table.id], session.read_version().await?).await?[0];
-        // Loading again would not help: a restore or salvage has lost those rows.
-        if state.first_offset > Offset::ZERO {
-            let latest = Snapshot::latest(session, table.id).await?;
-            if !latest
-                .is_some_and(|latest| latest.is_complete() && latest.covers(state.first_offset))
-            {
-                let detail = format!(
-                    "table {:?} lacks its records before {}",
-                    table.name, state.first_offset
-                );
-                return Err(Error::new(Code::Corrupt, detail));
-            }
-        }
-        let estimate = snapshot::view_bytes(session, &state).await?;
-        if estimate > self.load_bytes_max.load(Ordering::Relaxed) as u64 {
-            let detail = format!("table {:?} needs about {estimate} bytes", table.name);
-            return Err(Error::new(Code::TableTooLarge, detail));
-        }
-        snapshot::load(session, &[table.id], |loader: &mut ViewLoader, run| {
-            loader.apply(run)?;
-            self.check_size(loader.bytes())
-        })
-        .await
+    fn reader(&self) -> TableReader {
+        let options = TableOptions {
+            id: self.table.id,
+            name: format!("{:?}", self.table.name),
+            pull_bytes_max: self.pull_bytes_max,
+            lost_rows_code: Code::Corrupt,
+        };
+        TableReader::table(self.session.clone(), options)
     }
 
     fn apply(&self, mut view: View, pulled: Pulled) -> Result<View, Error> {
@@ -246,8 +223,7 @@ impl Source {
         let excess = pulled.through.0 % (self.history_versions / HISTORY_STEPS).max(1);
         let kept_from = pulled.through.minus_saturating(self.history_versions + excess);
         let needed_from = self.read_versions.lowest().min(kept_from);
-        for mut batch in pulled.batches {
-            self.take_catalog(&mut batch)?;
+        for batch in pulled.batches {
             view.apply(&batch)?;
             view.prune(needed_from);
             // The oldest values go first. Their readers fail as too old, and run again.
@@ -262,22 +238,6 @@ impl Source {
         Ok(view)
     }
 
-    /// Removes the catalog's block, and fails if it deletes the table.
-    fn take_catalog(&self, batch: &mut Batch) -> Result<(), Error> {
-        for block in batch.blocks.extract_if(.., |block| block.stream == StreamId::CATALOG) {
-            for delivered in block.records()? {
-                let entry = Entry::from_record(&delivered.record)?;
-                if entry.name == Some(priority_name(self.table.id)) {
-                    *lock(&self.priority_stream) = Some(entry.stream);
-                }
-                if entry.is_deletion() && entry.stream == self.table.id {
-                    return Err(self.deleted());
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn check_size(&self, bytes: usize) -> Result<(), Error> {
         let (name, max) = (&self.table.name, self.bytes_max);
         if bytes > max {
@@ -287,8 +247,27 @@ impl Source {
         }
         Ok(())
     }
+}
 
-    fn deleted(&self) -> Error {
-        Error::new(Code::UnknownStream, format!("table {:?} was deleted", self.table.name))
+impl SnapshotSink for Loader {
+    async fn admit(&mut self, table: &StreamState) -> Result<(), Error> {
+        let estimate = snapshot::view_bytes(&self.source.session, table).await?;
+        if estimate > self.source.load_bytes_max.load(Ordering::Relaxed) as u64 {
+            let detail = format!("table {:?} needs about {estimate} bytes", self.source.table.name);
+            return Err(Error::new(Code::TableTooLarge, detail));
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, _through: Version) -> Result<(), Error> {
+        self.rows = ViewLoader::default();
+        Ok(())
+    }
+
+    async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
+        runs.iter().try_for_each(|run| {
+            self.rows.apply(run)?;
+            self.source.check_size(self.rows.bytes())
+        })
     }
 }
