@@ -4,8 +4,9 @@ use core::cell::{Cell, Ref, RefCell};
 use core::time::Duration;
 use std::rc::Rc;
 
-use client::handle::{Reader, SessionHandle};
-use client::{Committed, Error, PullFrom, snapshot};
+use client::handle::SessionHandle;
+use client::internal::{SnapshotSink, TableReader, Update};
+use client::{Committed, Error, PullFrom, RecordRun};
 use common::{Code, StreamId, Time, Version};
 
 use super::{Changes, STREAM_NAME, State};
@@ -26,7 +27,7 @@ pub(crate) struct Store {
     pub(crate) runtime: Rc<dyn Runtime>,
     state: RefCell<State>,
     /// Continues at `state.through`. `None`: the state must be loaded.
-    reader: Cell<Option<Reader>>,
+    reader: Cell<Option<TableReader>>,
     rounds: Rounds<Version, ()>,
     refreshed_at: Cell<Option<Time>>,
     last_commit: Cell<Version>,
@@ -200,29 +201,39 @@ impl Store {
     }
 
     /// The new state replaces the old one only when it is up to date.
-    async fn load(&self) -> Result<Option<Reader>, Error> {
+    async fn load(&self) -> Result<Option<TableReader>, Error> {
         let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
         let streams: Vec<StreamId> = [StreamId::CATALOG].into_iter().chain(stream).collect();
-        let (state, through) = snapshot::load(&self.session, &streams, State::apply).await?;
-        let state = RefCell::new(State { through, snapshot_through: through, stream, ..state });
-        let reader = self.session.reader(PullFrom::after(streams, through)).await?;
+        let mut reader = TableReader::new(self.session.clone(), streams, PullFrom::after);
+        let mut state = State::default();
+        reader.load(&mut state).await?;
+        let state = RefCell::new(State { stream, ..state });
         let reader = advance(&state, reader, self.session.read_version().await?).await?;
         Ok(reader.inspect(|_| self.state.swap(&state)))
+    }
+}
+
+impl SnapshotSink for State {
+    fn begin(&mut self, through: Version) -> Result<(), Error> {
+        *self = Self { through, snapshot_through: through, ..Self::default() };
+        Ok(())
+    }
+
+    async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
+        runs.iter().try_for_each(|run| self.apply(run))
     }
 }
 
 /// Returns the reader, unless the state must be loaded: its stream was compacted, created or deleted.
 async fn advance(
     state: &RefCell<State>,
-    mut reader: Reader,
+    mut reader: TableReader,
     version: Version,
-) -> Result<Option<Reader>, Error> {
+) -> Result<Option<TableReader>, Error> {
     while state.borrow().through < version {
-        let pulled = match reader.next(version).await {
-            Err(error) if error.code() == Code::Trimmed => return Ok(None),
-            pulled => pulled?,
-        };
+        let Update::Changes(pulled) = reader.next(version).await? else { return Ok(None) };
         let mut state = state.borrow_mut();
+        assert_eq!(pulled.after, state.through, "changes continue at the version of the state");
         pulled
             .batches
             .iter()
