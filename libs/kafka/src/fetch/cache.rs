@@ -52,6 +52,7 @@ impl BatchCache {
             let oldest = oldest_first.pop_front().and_then(|key| batches.remove(&key));
             *bytes -= oldest.expect("only entries are counted").0.len() + ENTRY_OVERHEAD_BYTES;
         }
+        assert_eq!(batches.len(), oldest_first.len(), "each batch is queued for eviction once");
     }
 
     /// The first batch that starts at or after `offset`.

@@ -97,6 +97,7 @@ impl Cursor {
 
     /// Drops the records below `offset`, without decompressing them.
     pub(super) fn skip_to(&mut self, offset: Offset) {
+        assert!(self.offset <= offset, "a cursor at {} cannot go back to {offset}", self.offset);
         if offset > self.end() {
             self.resume = None;
         }
@@ -126,6 +127,12 @@ impl Cursor {
     }
 
     fn push_block(&mut self, block: Block) {
+        assert!(
+            block.base_offset <= self.end(),
+            "I12: a gap from {} to {}",
+            self.end(),
+            block.base_offset
+        );
         if block.end_offset() > self.end() {
             let (body, _) = block.raw().expect("the pull is raw");
             self.held_bytes += raw_bytes(body) + size_of::<Block>();

@@ -212,6 +212,8 @@ fn apply<R: Row>(
             Stored { row, position: run.position, commit_time: run.commit_time, bytes },
         )
     };
-    *total_bytes -= old.map_or(0, |old| old.bytes);
+    let freed_bytes = old.map_or(0, |old| old.bytes);
+    assert!(freed_bytes <= *total_bytes, "a row has {freed_bytes} bytes, and all {total_bytes}");
+    *total_bytes -= freed_bytes;
     Some(())
 }
