@@ -5,10 +5,10 @@ use core::convert::Infallible;
 use core::pin::pin;
 use core::time::Duration;
 
-use client::snapshot::Snapshot;
-use client::{Batch, Error, PullFrom, RecordRun};
-use common::catalog::{Catalog, Entry, Fork, Kind, priority_name};
-use common::{Code, Offset, StreamId, Version};
+use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
+use client::{Error, Pulled, RecordRun};
+use common::catalog::{Catalog, Fork, Kind};
+use common::{Code, StreamId, Version};
 use futures_channel::mpsc;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -75,36 +75,32 @@ impl Follower<'_> {
 
     async fn follow(&self, woken: &mut mpsc::Receiver<()>) -> Result<Infallible, Error> {
         let (db, interval) = (&self.shared.db, self.shared.settings.history / TICKS);
-        let rows = self.load().await?;
-        self.table.borrow_mut().through = rows.floor;
-        self.table.borrow_mut().rows = Some(rows);
-        let open = || {
-            // Without the catalog, a deleted table would stay readable.
-            let from =
-                PullFrom::after(vec![self.id, StreamId::CATALOG], self.table.borrow().through);
-            db.session().reader(from.bytes_max(PULL_BYTES_MAX))
-        };
-        let (mut reader, mut asked, mut tick) =
-            (open().await?, Version::ZERO, db.clock().sleep(interval));
+        let mut reader = self.load().await?;
+        let mut asked = Version::ZERO;
+        let mut tick = db.clock().sleep(interval);
         self.table.borrow_mut().answer(db.clock().now());
         loop {
             self.table.borrow_mut().damage.clone().map_or(Ok(()), Err)?;
             let want = self.table.borrow().wanted();
             // A read of a future version must not hold up the others.
             if want.is_some_and(|want| want < asked.minus_saturating(WANT_EXCESS_MAX)) {
-                (reader, asked) = (open().await?, Version::ZERO);
+                reader.reset_want().await?;
+                asked = Version::ZERO;
             }
             asked = asked.max(want.unwrap_or_default());
-            let next = pin!(reader.next(asked));
+            let version = asked;
+            let next = pin!(async { (reader.next(version).await, reader.priority_stream()) });
             match select(&mut tick, select(next, woken.next())).await {
                 Either::Left(_) => {
                     tick = db.clock().sleep(interval);
                     self.store(0).await?;
                 }
-                Either::Right((Either::Left((pulled, _)), _)) => {
-                    let pulled = pulled?;
-                    pulled.batches.iter().try_for_each(|batch| self.apply(batch))?;
-                    self.table.borrow_mut().through = pulled.through;
+                Either::Right((Either::Left(((update, priority_stream), _)), _)) => {
+                    let Update::Changes(pulled) = update? else {
+                        return Err(Error::new(Code::Trimmed, "compaction has overtaken the rows"));
+                    };
+                    self.table.borrow_mut().priority_stream = priority_stream;
+                    self.apply(&pulled)?;
                     // Until then, the reader keeps wanting it.
                     if pulled.through >= asked {
                         asked = Version::ZERO;
@@ -118,87 +114,53 @@ impl Follower<'_> {
     }
 
     /// Opens the engine, and fills it from the snapshot unless it has rows.
-    async fn load(&self) -> Result<VersionedRows, Error> {
-        let (db, history) = (&self.shared.db, self.read_catalog().await?);
+    async fn load(&self) -> Result<TableReader, Error> {
+        let db = &self.shared.db;
+        let history = self.read_history().await?;
         let mut rows = VersionedRows::open(self.shared.store.open(self.id)?, history)?;
         let latest = db.session().read_version().await?;
-        if rows.floor == Version::ZERO
-            && let Some(snapshot) = self.complete_snapshot(latest).await?
-        {
-            rows.direct_through = snapshot.through;
-            let mut runs = snapshot.read(db.session(), snapshot.start_offset).await?;
-            while let Some(next) = runs.last().map(RecordRun::end_offset) {
-                runs.iter().try_for_each(|run| rows.apply(run, Duration::ZERO))?;
-                if rows.unflushed_bytes > self.shared.bytes_per_table() / 2 {
-                    rows.flush();
-                }
-                while !rows.engine.poll()? {
-                    db.clock().sleep(ENGINE_POLL_INTERVAL).await;
-                }
-                runs = snapshot.read(db.session(), next).await?;
-            }
-            rows.end_version();
-            rows.floor = snapshot.through;
-            rows.write_state();
-            rows.flush();
-            // The pull will miss what the catalog has gained before the snapshot's version.
-            self.read_catalog().await?;
+        let options = TableOptions {
+            id: self.id,
+            name: self.id.to_string(),
+            pull_bytes_max: PULL_BYTES_MAX,
+            lost_rows_code: Code::Unsupported,
+        };
+        let mut reader = TableReader::table(db.session().clone(), options);
+        if rows.floor == Version::ZERO {
+            reader.load(&mut Loader { shared: self.shared, rows: &mut rows }).await?;
+        } else {
+            reader.resume(rows.floor).await?;
         }
         rows.direct_through = latest.minus_saturating(db.knobs().life_versions);
-        Ok(rows)
-    }
-
-    /// Fails if records were deleted other than by compaction, as by a salvage: rows would be missing.
-    async fn complete_snapshot(&self, latest: Version) -> Result<Option<Snapshot>, Error> {
-        let session = self.shared.db.session();
-        // Before the snapshot, because a compaction trims last.
-        let first = session.describe_at(vec![self.id], latest).await?[0].first_offset;
-        let snapshot = Snapshot::latest(session, self.id).await?.filter(Snapshot::is_complete);
-        if first > snapshot.as_ref().map_or(Offset::ZERO, |of| of.end_offset) {
-            return Err(Error::new(
-                Code::Unsupported,
-                format!("the table lacks records before {first}"),
-            ));
-        }
-        Ok(snapshot)
+        let mut table = self.table.borrow_mut();
+        table.through = rows.floor;
+        table.rows = Some(rows);
+        table.priority_stream = reader.priority_stream();
+        Ok(reader)
     }
 
     /// Fails unless the table exists.
-    async fn read_catalog(&self) -> Result<HistoryId, Error> {
+    async fn read_history(&self) -> Result<HistoryId, Error> {
         let (session, id) = (self.shared.db.session(), self.id);
         let read = move |catalog: &Catalog| {
-            let forks =
-                Vec::from_iter(catalog.forks().map(|fork| Fork::new(fork.restored, fork.version)));
-            (catalog.kind(id) == Some(Kind::Table))
-                .then(|| (forks, catalog.find(&priority_name(id))))
+            let forks = catalog.forks().map(|fork| Fork::new(fork.restored, fork.version));
+            (catalog.kind(id) == Some(Kind::Table)).then(|| Vec::from_iter(forks))
         };
-        let (forks, priority_stream) =
-            session.catalog(read).await?.ok_or_else(|| self.unknown())?;
+        let forks = session.catalog(read).await?.ok_or_else(|| self.unknown())?;
         let fork = forks.last().map_or(0, |fork| fork.version.0);
-        self.table.borrow_mut().priority_stream = priority_stream;
         self.table.borrow_mut().forks = forks;
         Ok([session.log_id().await?.ok_or_else(|| self.unknown())?, fork])
     }
 
-    fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        let Table { rows, priority_stream, .. } = &mut *self.table.borrow_mut();
+    fn apply(&self, pulled: &Pulled) -> Result<(), Error> {
+        let Table { rows, through, .. } = &mut *self.table.borrow_mut();
+        assert_eq!(pulled.after, *through, "changes continue at the version of the rows");
         let rows = rows.as_mut().expect("they are loaded");
-        for run in batch.runs() {
-            if run.stream == self.id {
-                rows.apply(&run, self.shared.db.clock().now())?;
-                continue;
-            }
-            for record in run.records() {
-                let entry = Entry::from_record(&record?.1.share(&run.encoded))?;
-                if entry.is_deletion() && entry.stream == self.id {
-                    return Err(self.unknown());
-                }
-                if entry.name == Some(priority_name(self.id)) {
-                    *priority_stream = Some(entry.stream);
-                }
-            }
+        for batch in &pulled.batches {
+            batch.runs().try_for_each(|run| rows.apply(&run, self.shared.db.clock().now()))?;
+            rows.end_version();
         }
-        rows.end_version();
+        *through = pulled.through;
         Ok(())
     }
 
@@ -224,5 +186,42 @@ impl Follower<'_> {
 
     fn unknown(&self) -> Error {
         Error::new(Code::UnknownStream, format!("table {} does not exist", self.id))
+    }
+}
+
+/// Writes a snapshot straight to the engine, no faster than that can store it.
+struct Loader<'a> {
+    shared: &'a Shared,
+    rows: &'a mut VersionedRows,
+}
+
+impl SnapshotSink for Loader<'_> {
+    fn begin(&mut self, through: Version) -> Result<(), Error> {
+        if core::mem::take(&mut self.rows.floor) > Version::ZERO {
+            self.rows.end_version();
+            self.rows.engine.clear()?;
+        }
+        self.rows.direct_through = through;
+        Ok(())
+    }
+
+    async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
+        runs.iter().try_for_each(|run| self.rows.apply(run, Duration::ZERO))?;
+        if self.rows.unflushed_bytes > self.shared.bytes_per_table() / 2 {
+            self.rows.flush();
+        }
+        while !self.rows.engine.poll()? {
+            self.shared.db.clock().sleep(ENGINE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn end(&mut self) {
+        if self.rows.direct_through > Version::ZERO {
+            self.rows.end_version();
+            self.rows.floor = self.rows.direct_through;
+            self.rows.write_state();
+            self.rows.flush();
+        }
     }
 }
