@@ -24,15 +24,19 @@ def main() -> int:
     options = parser.parse_args()
 
     found: dict[str, bool] = {}
+    usable: set[str] = set()
     for file in options.rustdoc.glob("*.json"):
-        entries = Crate(json.loads(file.read_text())).entries()
+        document = json.loads(file.read_text())
+        entries = Crate(document, with_hidden=False).entries()
         found |= {path: is_open or file.stem in SDK_CRATES for path, is_open in entries}
+        # A renamed item keeps its old name as a hidden alias.
+        usable |= {path for path, _ in Crate(document, with_hidden=True).entries()}
     listed = read_list(options.list)
     if options.update:
         listed |= found.keys()
         write_list(options.list, listed)
 
-    removed = sorted(listed - found.keys())
+    removed = sorted(listed - usable)
     added = sorted(path for path in found.keys() - listed if not found[path])
     for path in removed:
         print(f"{path} is stable, but is gone: keep it as an adapter in released.rs")
@@ -45,25 +49,26 @@ def main() -> int:
 class Crate:
     """Walks a crate from its root, as a program that imports it would."""
 
-    def __init__(self, document: Item) -> None:
+    def __init__(self, document: Item, with_hidden: bool) -> None:
+        self.with_hidden = with_hidden
         self.index: dict[str, Item] = document["index"]
         self.root = self.index[str(document["root"])]
 
     def entries(self) -> Iterator[Entry]:
-        for root in self.documented([self.root["id"]]):
+        for root in self.public([self.root["id"]]):
             yield from self.members(root["name"], root)
 
     def members(self, path: str, item: Item) -> Iterator[Entry]:
         ((kind, inner),) = item["inner"].items()
         if kind == "module":
-            for child in self.documented(inner["items"]):
+            for child in self.public(inner["items"]):
                 yield from self.exports(path, child)
         elif kind == "trait":
             yield from self.names(path, inner["items"], is_open=False)
         elif kind in ("struct", "enum"):
             is_open = item["name"] in OPEN_TYPES or "non_exhaustive" in item["attrs"]
             yield from self.names(path, fields_or_variants(inner), is_open)
-            for block in self.documented(inner["impls"]):
+            for block in self.public(inner["impls"]):
                 if block["inner"]["impl"]["trait"] is None:
                     yield from self.names(path, block["inner"]["impl"]["items"], is_open=False)
 
@@ -76,16 +81,17 @@ class Crate:
         elif use["is_glob"]:
             yield from self.members(module, self.index[str(use["id"])])
         else:
-            for target in self.documented([use["id"]]):
+            for target in self.public([use["id"]]):
                 yield path, False
                 yield from self.members(path, target)
 
     def names(self, path: str, ids: list[int], is_open: bool) -> Iterator[Entry]:
-        return ((f"{path}::{item['name']}", is_open) for item in self.documented(ids))
+        return ((f"{path}::{item['name']}", is_open) for item in self.public(ids))
 
-    def documented(self, ids: list[int]) -> Iterator[Item]:
+    def public(self, ids: list[int]) -> Iterator[Item]:
         for item in filter(None, (self.index.get(str(number)) for number in ids)):
-            if item["visibility"] in ("public", "default") and "doc(hidden)" not in str(item["attrs"]):
+            is_hidden = "doc(hidden)" in str(item["attrs"])
+            if item["visibility"] in ("public", "default") and (self.with_hidden or not is_hidden):
                 yield item
 
 
