@@ -4,11 +4,12 @@ use core::time::Duration;
 
 use common::message::{Message, NodeHeartbeat};
 use common::wire::Envelope;
-use common::{Code, Cx, Epoch, InjectedBug, NodeId, Peer, Refusal, Role, Timer};
+use common::{Code, Cx, Epoch, NodeId, Peer, Refusal, Role, Timer};
 
+use crate::Node;
 use crate::detector::{Detector, interval};
+use crate::internal::Context;
 use crate::routing::role_cx;
-use crate::{Node, Surroundings};
 
 /// The node's timer for heartbeats.
 pub(crate) const TICK: Timer = Timer(1);
@@ -23,34 +24,7 @@ impl Node {
         self
     }
 
-    /// Records the shell's evidence that the process of `peer` has ended.
-    pub fn note_dead_peer(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
-        if !s.knobs.plants.is_active(InjectedBug::DeathUnnoticed) {
-            self.with_detector(s, |detector, _| detector.note_dead(peer));
-            self.update_health(s);
-            self.drain_local(s);
-        }
-    }
-
-    /// Records that `peer` has connected with a protocol below 4, which has no heartbeats and no probes.
-    pub fn note_old_peer(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
-        self.with_detector(s, |detector, _| detector.note_unmonitored(peer));
-        self.update_health(s);
-        self.drain_local(s);
-    }
-
-    /// Sets the CPU time of the process. The shell calls this before a timer of [`Role::Node`] fires.
-    pub const fn set_cpu_time(&mut self, cpu_time: Duration) {
-        self.stalls.cpu_time = cpu_time;
-    }
-
-    /// Sets whether the disk driver is waiting for space. While it is, writers get `disk_full`.
-    pub fn set_waiting_for_space(&mut self, s: &mut Surroundings<'_>, is_waiting: bool) {
-        self.with_log_server(s, |log_server, cx| log_server.set_waiting_for_space(cx, is_waiting));
-        self.drain_local(s);
-    }
-
-    pub(crate) fn handle_tick(&mut self, s: &mut Surroundings<'_>) {
+    pub(crate) fn handle_tick(&mut self, s: &mut Context<'_>) {
         self.disk_latency.tick();
         self.stalls.tick(s.now, Duration::from_millis(s.knobs.watch_ms));
         self.with_detector(s, |detector, cx| {
@@ -62,7 +36,7 @@ impl Node {
 
     pub(crate) fn handle_heartbeat(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         from: Peer,
         heartbeat: NodeHeartbeat,
     ) {
@@ -72,7 +46,7 @@ impl Node {
     }
 
     /// Sends the heartbeats that are due, and passes the detector's current view to the roles.
-    pub(crate) fn update_health(&mut self, s: &mut Surroundings<'_>) {
+    pub(crate) fn update_health(&mut self, s: &mut Context<'_>) {
         let mut own = NodeHeartbeat::default();
         if let Some(leader) = &self.leader {
             own.leader = leader.led_epoch(s.now, s.knobs).map(|epoch| (self.peer.node, epoch));
@@ -143,9 +117,9 @@ impl Node {
         }
     }
 
-    fn with_detector<T>(
+    pub(crate) fn with_detector<T>(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         run: impl FnOnce(&mut Detector, &mut Cx<'_>) -> T,
     ) -> Option<T> {
         let detector = self.detector.as_mut()?;

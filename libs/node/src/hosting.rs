@@ -15,14 +15,15 @@ use resolver::role::Resolver;
 use sequencer::leader::Leader;
 use sequencer::versions::Sequencer;
 
+use crate::internal::{Action, Context};
 use crate::proxy_jobs::HostedProxy;
 use crate::routing::role_cx;
-use crate::{Hosted, Node, NodeOutput, Surroundings};
+use crate::{Hosted, Node};
 
 impl Node {
     pub(crate) fn handle_node_message(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         from: Endpoint,
         epoch: Epoch,
         message: Message,
@@ -48,19 +49,13 @@ impl Node {
         }
     }
 
-    fn send_as_node(
-        &mut self,
-        s: &mut Surroundings<'_>,
-        to: Endpoint,
-        epoch: Epoch,
-        message: Message,
-    ) {
+    fn send_as_node(&mut self, s: &mut Context<'_>, to: Endpoint, epoch: Epoch, message: Message) {
         self.send(s, self.peer.endpoint(Role::Node), to, epoch, message);
     }
 
     fn handle_find_cluster(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         from: Endpoint,
         epoch: Epoch,
         find: FindCluster,
@@ -82,11 +77,11 @@ impl Node {
     }
 
     /// Takes the leader's list of joined nodes, if it is newer.
-    fn handle_members(&mut self, s: &mut Surroundings<'_>, joined: JoinedNodes) {
+    fn handle_members(&mut self, s: &mut Context<'_>, joined: JoinedNodes) {
         if joined.changes <= self.joined.changes {
             return;
         }
-        s.out.push(NodeOutput::Members(joined.clone()));
+        s.out.push(Action::Members(joined.clone()));
         if let Some(detector) = &mut self.detector {
             let nodes = joined.nodes().iter().map(|joined| joined.node);
             detector.add(nodes.filter(|node| *node != self.peer.node));
@@ -141,7 +136,7 @@ impl Node {
         view
     }
 
-    fn tell_watchers(&mut self, s: &mut Surroundings<'_>) {
+    fn tell_watchers(&mut self, s: &mut Context<'_>) {
         let mut view = self.view(RequestId::ZERO);
         // A node that joined after the client connected may have a role.
         if !self.joined.nodes().is_empty() {
@@ -154,7 +149,7 @@ impl Node {
 
     fn handle_recruit(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         from: Endpoint,
         epoch: Epoch,
         recruit: Recruit,
@@ -202,7 +197,7 @@ impl Node {
     }
 
     /// Ends the roles of the previous epoch, and notifies watching clients that no epoch is serving.
-    fn begin_epoch(&mut self, s: &mut Surroundings<'_>, plan: EpochPlan) {
+    fn begin_epoch(&mut self, s: &mut Context<'_>, plan: EpochPlan) {
         let epoch = self.epoch();
         for role in self.epoch_roles() {
             self.note(s, role, Note::RoleChanged { role, epoch, began: false });
@@ -222,7 +217,7 @@ impl Node {
     }
 
     /// Starts a role. A repeated request leaves the running role unchanged.
-    fn begin_role(&mut self, s: &mut Surroundings<'_>, role: Role, plan: &EpochPlan) {
+    fn begin_role(&mut self, s: &mut Context<'_>, role: Role, plan: &EpochPlan) {
         let hosted = self.hosted.as_mut().expect("the epoch has begun");
         assert_eq!(hosted.plan, *plan, "an epoch has one plan");
         let mut out = Vec::new();
@@ -243,17 +238,11 @@ impl Node {
         self.note(s, role, Note::RoleChanged { role, epoch: plan.epoch, began: true });
     }
 
-    fn note(&self, s: &mut Surroundings<'_>, role: Role, note: Note) {
-        s.out.push(NodeOutput::Note(self.peer.endpoint(role), note));
+    fn note(&self, s: &mut Context<'_>, role: Role, note: Note) {
+        s.out.push(Action::Note(self.peer.endpoint(role), note));
     }
 
-    fn handle_serve(
-        &mut self,
-        s: &mut Surroundings<'_>,
-        from: Endpoint,
-        epoch: Epoch,
-        serve: Serve,
-    ) {
+    fn handle_serve(&mut self, s: &mut Context<'_>, from: Endpoint, epoch: Epoch, serve: Serve) {
         let here = self.epoch();
         if serve.plan.epoch < here {
             let (message, detail) = (Message::from(serve), format!("this is {here}"));

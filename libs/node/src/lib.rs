@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  shell or simulator                       Node
-//!    NodeEvent ------> route --> Leader  Sequencer  Proxy*  Resolver*  LogServer  (and the node itself)
-//!    NodeOutput <----- route <-----'---------'--------'--------'-----------'
+//!    Input ----------> route --> Leader  Sequencer  Proxy*  Resolver*  LogServer  (and the node itself)
+//!    Action <--------- route <-----'---------'--------'--------'-----------'
 //!                        `--- a message for a role of this node is moved, never encoded
 //! ```
 //!
@@ -19,13 +19,15 @@
 //! - Clients learn of an epoch's proxies only after its generation is in the register (I10).
 #![forbid(unsafe_code)]
 
-mod archive;
 mod detector;
 mod disk_latency;
 mod health;
 mod hosting;
+#[doc(hidden)]
+pub mod internal;
 mod proxy_jobs;
 mod readiness;
+mod released;
 mod routing;
 mod stalls;
 mod status;
@@ -33,15 +35,10 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use common::connectivity::Connectivity;
-use common::disk::{DiskCompletion, DiskRequest};
 use common::joined::JoinedNodes;
 use common::message::{EpochPlan, NodeAddress};
-use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
-use common::{
-    Endpoint, Epoch, Halt, IdScope, Knobs, Mark, NodeId, Note, Output, Peer, Prng, Role, Time,
-    Timer, WallTime,
-};
+use common::{Endpoint, Epoch, IdScope, NodeId, Output, Peer, Role, Time, Timer};
 use logserver::LogServer;
 use proxy::Proxy;
 use resolver::role::Resolver;
@@ -52,6 +49,7 @@ pub use logserver::ArchiveRequestId;
 pub use proxy::LATENCY_BOUNDS_US;
 pub use proxy_jobs::ProxyJob;
 pub use readiness::{NotReady, Readiness};
+pub use released::{NodeEvent, NodeOutput, Surroundings};
 pub use routing::request_of;
 
 /// A timer of one role of one epoch.
@@ -63,65 +61,6 @@ pub struct TimerKey {
     pub epoch: Epoch,
     /// The timer within the role.
     pub timer: Timer,
-}
-
-/// An input of a node.
-#[derive(Clone, Debug)]
-pub enum NodeEvent {
-    /// A message came from another process.
-    Message(Envelope),
-    /// A timer has expired.
-    Timer(TimerKey),
-    /// A request to the log's disk has completed.
-    Disk(DiskCompletion),
-    /// The register has responded.
-    Register(RegisterAnswer),
-    /// The connection to a peer is gone.
-    PeerDown(Peer),
-}
-
-/// An action that the node needs from its shell.
-#[derive(Clone, Debug)]
-pub enum NodeOutput {
-    /// Deliver a message to another process.
-    Send(Envelope),
-    /// Set a timer.
-    Arm {
-        /// The timer. Arming it again replaces its deadline.
-        key: TimerKey,
-        /// The deadline.
-        at: Time,
-    },
-    /// Cancel a timer.
-    Disarm(TimerKey),
-    /// Submit a request to the log's disk.
-    Disk(DiskRequest),
-    /// Send a request to the register.
-    Register(RegisterRequest),
-    /// End the process.
-    Halt(Halt),
-    /// Record an event of a role.
-    Note(Endpoint, Note),
-    /// A rare branch was taken.
-    Mark(Mark),
-    /// Connect to these joined nodes, besides those of the cluster configuration. The list is always
-    /// complete.
-    Members(JoinedNodes),
-}
-
-/// The clocks, knobs and randomness of one step, and the buffer for its outputs.
-#[derive(Debug)]
-pub struct Surroundings<'a> {
-    /// The process' monotonic clock.
-    pub now: Time,
-    /// The process' wall clock.
-    pub wall: WallTime,
-    /// Limits and intervals.
-    pub knobs: &'a Knobs,
-    /// The process' randomness.
-    pub rng: &'a mut Prng,
-    /// Where outputs go, in order.
-    pub out: &'a mut Vec<NodeOutput>,
 }
 
 /// The most messages between this node's roles that one step handles. The rest wait for another step, so that
@@ -214,6 +153,13 @@ impl Node {
         Self { log_server: LogServer::replicated(owner), ..self }
     }
 
+    /// See [`LogServer::use_archive`]. It must follow [`Node::with_cluster_log`].
+    #[must_use]
+    pub const fn with_archive(mut self, budget_bytes: Option<u64>) -> Self {
+        self.log_server.use_archive(budget_bytes);
+        self
+    }
+
     /// Sets the cluster's name and the addresses of its configured nodes, which the node passes to clients.
     #[must_use]
     pub fn of_cluster(self, cluster: String, addresses: Vec<NodeAddress>) -> Self {
@@ -224,44 +170,6 @@ impl Node {
     #[must_use]
     pub const fn peer(&self) -> Peer {
         self.peer
-    }
-
-    /// Opens the log, and starts the heartbeats and the leader role. Call it once, before any step.
-    pub fn start(&mut self, s: &mut Surroundings<'_>) {
-        self.started = s.now;
-        self.with_log_server(s, |log_server, cx| log_server.open(cx));
-        self.handle_tick(s);
-        self.with_leader(s, |leader, cx| leader.start(cx));
-        self.drain_local(s);
-    }
-
-    /// Handles one event, and the messages between local roles that follow from it.
-    pub fn step(&mut self, s: &mut Surroundings<'_>, event: NodeEvent) {
-        match event {
-            NodeEvent::Message(envelope) => self.route(s, envelope),
-            NodeEvent::Timer(key) => self.handle_timer(s, key),
-            NodeEvent::Disk(completion) => {
-                self.disk_latency.complete(s.now, completion.id);
-                let event = common::Event::Disk(completion);
-                self.with_log_server(s, |log_server, cx| log_server.step(cx, event));
-            }
-            NodeEvent::Register(answer) => {
-                let event = common::Event::Register(answer);
-                self.with_leader(s, |leader, cx| leader.step(cx, event));
-            }
-            NodeEvent::PeerDown(peer) => self.handle_peer_down(s, peer),
-        }
-        self.drain_local(s);
-    }
-
-    /// Shuts down gracefully: accepted writes become durable and the log is marked as cleanly closed. The
-    /// node then halts with the reason `stopped`.
-    pub fn shut_down(&mut self, s: &mut Surroundings<'_>) {
-        self.is_stopping = true;
-        self.with_leader(s, |leader, cx| leader.hand_over(cx));
-        self.update_health(s);
-        self.with_log_server(s, |log_server, cx| log_server.shut_down(cx));
-        self.drain_local(s);
     }
 
     /// The log server, for oracles and status.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  event --proxy is here, and has little to do--> stepped at once
-//!    `--else--> queue --take_proxy_job--> ProxyJob::run, on any thread --finish_proxy_job--> outputs
+//!    `--else--> queue --DispatchProxyJobs--> ProxyJob::run, on any thread --Input::ProxyJob--> outputs
 //! ```
 //!
 //! A job owns its proxy, so the threads share no state. A proxy's events and outputs are delayed, but keep
@@ -14,7 +14,8 @@ use common::{
 };
 use proxy::Proxy;
 
-use crate::{Node, NodeOutput, Surroundings};
+use crate::Node;
+use crate::internal::{Action, Context};
 
 /// What an event or open request adds to the load, beside its records.
 const EVENT_BYTES: u64 = 4 << 10;
@@ -47,14 +48,13 @@ pub(crate) struct HostedProxy {
 
 impl Node {
     /// Makes jobs for each proxy whose open requests reach `load_bytes_min`. A request counts as 4 KiB more
-    /// than it has. The shell must then call [`Node::take_proxy_job`] after its steps.
+    /// than it has. The shell must then ask for the jobs after its steps.
     #[must_use]
     pub fn with_proxy_jobs(self, load_bytes_min: u64) -> Self {
         Self { job_bytes_min: Some(load_bytes_min), ..self }
     }
 
-    /// The next job, if any. Its proxy is missing from the status until the job is finished.
-    pub fn take_proxy_job(&mut self, s: &mut Surroundings<'_>) -> Option<ProxyJob> {
+    pub(crate) fn next_proxy_job(&mut self, s: &mut Context<'_>) -> Option<ProxyJob> {
         let hosted = self.hosted.as_mut()?;
         let mut waiting = hosted.proxies.iter_mut().filter(|(_, of)| !of.queue.is_empty());
         let (proxy, index, of) =
@@ -72,8 +72,7 @@ impl Node {
         })
     }
 
-    /// Takes the proxy back from a job that has run, and carries out its outputs.
-    pub fn finish_proxy_job(&mut self, s: &mut Surroundings<'_>, job: ProxyJob) {
+    pub(crate) fn handle_proxy_job(&mut self, s: &mut Context<'_>, job: ProxyJob) {
         let ProxyJob { index, me, epoch, mut proxy, events, outputs, .. } = job;
         assert!(events.is_empty(), "{me:?} has not handled {} events", events.len());
         if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.plan.epoch == epoch) {
@@ -82,11 +81,10 @@ impl Node {
             of.proxy = Some(proxy);
         } else {
             // Its outputs count as delayed messages of the old epoch.
-            s.out.push(NodeOutput::Mark(Mark::ProxyJobOutdated));
+            s.out.push(Action::Mark(Mark::ProxyJobOutdated));
             self.earlier_commits += proxy.commit_stats().transactions;
         }
         self.carry_out(s, me.role, epoch, outputs);
-        self.drain_local(s);
     }
 
     /// Whether the shell must finish the running jobs before it takes more input.

@@ -3,38 +3,33 @@
 use common::message::{Message, Refused};
 use common::wire::Envelope;
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, IdScope, Incarnation, Output, Peer, Refusal, RequestId, Role,
-    Timer,
+    Code, Cx, Endpoint, Epoch, Event, Incarnation, Output, Peer, Refusal, RequestId, Role, Timer,
 };
 use logserver::LogServer;
 use sequencer::leader::Leader;
 
-use crate::{CONTINUE, LOCAL_MESSAGES_MAX, Node, NodeOutput, Surroundings, TimerKey};
+use crate::internal::{Action, Context};
+use crate::{CONTINUE, LOCAL_MESSAGES_MAX, Node, TimerKey};
 
 impl Node {
-    /// Sets the scope of a client's idempotency ids, until the client disconnects.
-    pub fn set_id_scope(&mut self, client: Peer, scope: IdScope) {
-        self.id_scopes.insert(client, scope);
-    }
-
     /// The bytes of blocks that this node has received for catch-up, rebuilds and moves.
     #[must_use]
     pub const fn copied_bytes(&self) -> u64 {
         self.copied_bytes
     }
 
-    pub(crate) fn drain_local(&mut self, s: &mut Surroundings<'_>) {
+    pub(crate) fn drain_local(&mut self, s: &mut Context<'_>) {
         for _ in 0..LOCAL_MESSAGES_MAX {
             let Some(envelope) = self.local.pop_front() else { return };
             self.route(s, envelope);
         }
         if !self.local.is_empty() {
             let key = TimerKey { role: Role::Node, epoch: Epoch::ZERO, timer: CONTINUE };
-            s.out.push(NodeOutput::Arm { key, at: s.now });
+            s.out.push(Action::Arm { key, at: s.now });
         }
     }
 
-    pub(crate) fn route(&mut self, s: &mut Surroundings<'_>, envelope: Envelope) {
+    pub(crate) fn route(&mut self, s: &mut Context<'_>, envelope: Envelope) {
         let to = envelope.to;
         assert_eq!(to.node, self.peer.node, "{to:?} is not on {}", self.peer.node);
         if to.incarnation != Incarnation::ZERO && to.incarnation != self.peer.incarnation {
@@ -84,7 +79,7 @@ impl Node {
     /// Delivers a message to the sequencer, a proxy or a resolver, if the message belongs to their epoch.
     fn route_to_epoch(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         role: Role,
         from: Endpoint,
         epoch: Epoch,
@@ -121,7 +116,7 @@ impl Node {
     /// epoch ignores it.
     pub(crate) fn refuse(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         by: Role,
         to: Endpoint,
         message: &Message,
@@ -139,7 +134,7 @@ impl Node {
 
     pub(crate) fn send(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         from: Endpoint,
         to: Endpoint,
         epoch: Epoch,
@@ -149,11 +144,11 @@ impl Node {
         if envelope.to.node == self.peer.node {
             self.local.push_back(envelope);
         } else {
-            s.out.push(NodeOutput::Send(envelope));
+            s.out.push(Action::Send(envelope));
         }
     }
 
-    pub(crate) fn handle_timer(&mut self, s: &mut Surroundings<'_>, key: TimerKey) {
+    pub(crate) fn handle_timer(&mut self, s: &mut Context<'_>, key: TimerKey) {
         let event = Event::Timer(key.timer);
         match key.role {
             Role::Node if key.timer == crate::health::TICK => self.handle_tick(s),
@@ -170,7 +165,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn handle_peer_down(&mut self, s: &mut Surroundings<'_>, peer: Peer) {
+    pub(crate) fn handle_peer_down(&mut self, s: &mut Context<'_>, peer: Peer) {
         self.watchers.retain(|watcher| watcher.peer() != peer);
         self.id_scopes.remove(&peer);
         if let Some(detector) = &mut self.detector {
@@ -194,7 +189,7 @@ impl Node {
 
     pub(crate) fn with_log_server(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         run: impl FnOnce(&mut LogServer, &mut Cx<'_>),
     ) {
         let mut out = core::mem::take(&mut self.outputs);
@@ -204,7 +199,7 @@ impl Node {
 
     pub(crate) fn with_leader(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         run: impl FnOnce(&mut Leader, &mut Cx<'_>),
     ) {
         let Some(leader) = &mut self.leader else { return };
@@ -214,7 +209,7 @@ impl Node {
     }
 
     /// Steps a role of the current epoch, if this node runs it.
-    pub(crate) fn with_epoch_role(&mut self, s: &mut Surroundings<'_>, role: Role, event: Event) {
+    pub(crate) fn with_epoch_role(&mut self, s: &mut Context<'_>, role: Role, event: Event) {
         let Some(hosted) = &mut self.hosted else { return };
         let mut out = core::mem::take(&mut self.outputs);
         let mut cx = role_cx(s, self.peer, role, &mut out);
@@ -246,7 +241,7 @@ impl Node {
 
     pub(crate) fn carry_out(
         &mut self,
-        s: &mut Surroundings<'_>,
+        s: &mut Context<'_>,
         role: Role,
         key_epoch: Epoch,
         mut out: Vec<Output>,
@@ -256,16 +251,16 @@ impl Node {
         for output in out.drain(..) {
             match output {
                 Output::Send { to, epoch, message } => self.send(s, me, to, epoch, message),
-                Output::Arm { timer, at } => s.out.push(NodeOutput::Arm { key: key(timer), at }),
-                Output::Disarm(timer) => s.out.push(NodeOutput::Disarm(key(timer))),
+                Output::Arm { timer, at } => s.out.push(Action::Arm { key: key(timer), at }),
+                Output::Disarm(timer) => s.out.push(Action::Disarm(key(timer))),
                 Output::Disk(request) => {
                     self.disk_latency.submit(s.now, &request);
-                    s.out.push(NodeOutput::Disk(request));
+                    s.out.push(Action::Disk(request));
                 }
-                Output::Register(request) => s.out.push(NodeOutput::Register(request)),
-                Output::Halt(halt) => s.out.push(NodeOutput::Halt(halt)),
-                Output::Note(note) => s.out.push(NodeOutput::Note(me, note)),
-                Output::Mark(mark) => s.out.push(NodeOutput::Mark(mark)),
+                Output::Register(request) => s.out.push(Action::Register(request)),
+                Output::Halt(halt) => s.out.push(Action::Halt(halt)),
+                Output::Note(note) => s.out.push(Action::Note(me, note)),
+                Output::Mark(mark) => s.out.push(Action::Mark(mark)),
             }
         }
         self.outputs = out;
@@ -273,7 +268,7 @@ impl Node {
 }
 
 pub(crate) const fn role_cx<'a>(
-    s: &'a mut Surroundings<'_>,
+    s: &'a mut Context<'_>,
     peer: Peer,
     role: Role,
     out: &'a mut Vec<Output>,
@@ -330,7 +325,7 @@ mod tests {
     use common::{Knobs, NodeId, Prng, Time, WallTime};
 
     use super::*;
-    use crate::NodeEvent;
+    use crate::{NodeEvent, NodeOutput, Surroundings};
 
     #[test]
     fn what_only_roles_may_say_is_refused_to_clients_in_their_epoch() {

@@ -1,0 +1,141 @@
+//! How Millrace's own shells drive a node: all inputs and actions pass through [`step`]. This may change in
+//! any release.
+
+use core::time::Duration;
+
+use common::archive::{Request, Response};
+use common::disk::{DiskCompletion, DiskRequest};
+use common::joined::JoinedNodes;
+use common::register::{RegisterAnswer, RegisterRequest};
+use common::wire::Envelope;
+use common::{
+    Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, Note, Peer, Prng, Time, WallTime,
+};
+
+use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
+
+/// Handles one input, and the messages between local roles that follow from it.
+pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
+    match input {
+        Input::Start => {
+            node.started = s.now;
+            node.with_log_server(s, |log_server, cx| log_server.open(cx));
+            node.handle_tick(s);
+            node.with_leader(s, |leader, cx| leader.start(cx));
+        }
+        Input::ShutDown => {
+            node.is_stopping = true;
+            node.with_leader(s, |leader, cx| leader.hand_over(cx));
+            node.update_health(s);
+            node.with_log_server(s, |log_server, cx| log_server.shut_down(cx));
+        }
+        Input::Message(envelope) => node.route(s, envelope),
+        Input::Timer(key) => node.handle_timer(s, key),
+        Input::Disk(completion) => {
+            node.disk_latency.complete(s.now, completion.id);
+            node.with_log_server(s, |log_server, cx| log_server.step(cx, Event::Disk(completion)));
+        }
+        Input::Register(answer) => {
+            node.with_leader(s, |leader, cx| leader.step(cx, Event::Register(answer)))
+        }
+        Input::Archive(id, response) => node.with_log_server(s, |log_server, cx| {
+            log_server.handle_archive_response(cx, id, response)
+        }),
+        Input::ProxyJob(job) => node.handle_proxy_job(s, *job),
+        Input::PeerDown(peer) => node.handle_peer_down(s, peer),
+        Input::PeerDead(_) if s.knobs.plants.is_active(InjectedBug::DeathUnnoticed) => return,
+        Input::PeerDead(peer) => {
+            node.with_detector(s, |detector, _| detector.note_dead(peer));
+            node.update_health(s);
+        }
+        Input::OldPeer(peer) => {
+            node.with_detector(s, |detector, _| detector.note_unmonitored(peer));
+            node.update_health(s);
+        }
+        Input::WaitingForSpace(is_waiting) => node
+            .with_log_server(s, |log_server, cx| log_server.set_waiting_for_space(cx, is_waiting)),
+        // The remaining inputs step no role.
+        Input::CpuTime(cpu_time) => return node.stalls.cpu_time = cpu_time,
+        Input::IdScope(client, scope) => {
+            node.id_scopes.insert(client, scope);
+            return;
+        }
+        Input::DispatchArchiveRequests => {
+            while let Some((id, request)) = node.log_server.take_archive_request() {
+                s.out.push(Action::Archive(id, Box::new(request)));
+            }
+            return;
+        }
+        Input::DispatchProxyJobs => {
+            while let Some(job) = node.next_proxy_job(s) {
+                s.out.push(Action::ProxyJob(Box::new(job)));
+            }
+            return;
+        }
+    }
+    node.drain_local(s);
+}
+
+#[derive(Debug)]
+pub enum Input {
+    /// The first input: opens the log, and starts the heartbeats and the leader role.
+    Start,
+    /// Makes accepted writes durable and closes the log. The node then halts with the reason `stopped`.
+    ShutDown,
+    Message(Envelope),
+    Timer(TimerKey),
+    Disk(DiskCompletion),
+    Register(RegisterAnswer),
+    Archive(ArchiveRequestId, Response),
+    /// A job that has run.
+    ProxyJob(Box<ProxyJob>),
+    /// The connection to a peer is gone.
+    PeerDown(Peer),
+    /// There is evidence that a peer's process has ended.
+    PeerDead(Peer),
+    /// A peer has connected with a protocol below 4, which has no heartbeats and no probes.
+    OldPeer(Peer),
+    /// While the disk driver waits for space, writers get `disk_full`.
+    WaitingForSpace(bool),
+    /// The CPU time of the process. It precedes each timer of the node itself.
+    CpuTime(Duration),
+    /// The scope of a client's idempotency ids, until it disconnects.
+    IdScope(Peer, IdScope),
+    /// Follows a burst of inputs. Until then, queued requests can be cancelled or overtaken by urgent ones.
+    DispatchArchiveRequests,
+    /// Follows a burst of inputs, so that one job has all of a proxy's events.
+    DispatchProxyJobs,
+}
+
+/// What the node needs from its shell.
+#[derive(Debug)]
+pub enum Action {
+    Send(Envelope),
+    /// Arming a timer again replaces its deadline.
+    Arm {
+        key: TimerKey,
+        at: Time,
+    },
+    Disarm(TimerKey),
+    Disk(DiskRequest),
+    Register(RegisterRequest),
+    /// Needs one [`Input::Archive`].
+    Archive(ArchiveRequestId, Box<Request>),
+    /// Run it on any thread. Its proxy is missing from the status until [`Input::ProxyJob`] returns it.
+    ProxyJob(Box<ProxyJob>),
+    Halt(Halt),
+    Note(Endpoint, Note),
+    Mark(Mark),
+    /// Connect to these joined nodes, besides the configured ones. The list is always complete.
+    Members(JoinedNodes),
+}
+
+/// The clocks, knobs and randomness of one step, and the buffer for its actions.
+#[derive(Debug)]
+pub struct Context<'a> {
+    pub now: Time,
+    pub wall: WallTime,
+    pub knobs: &'a Knobs,
+    pub rng: &'a mut Prng,
+    pub out: &'a mut Vec<Action>,
+}
