@@ -4,11 +4,13 @@ use common::wire::Envelope;
 use common::{
     Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, Timer, WallTime,
 };
-use node::{Node, NodeEvent, NodeOutput, ProxyJob, Surroundings};
+use node::internal::{Action, Context, Input as NodeInput, step as step_node};
+use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
-use crate::archive::{Reads, ReadsKey};
+use crate::archive::Reads;
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
+pub use crate::released::cluster::{Cluster, Member};
 use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
 
@@ -18,10 +20,9 @@ const JOB_US_MAX: u64 = 200;
 
 /// A process of a run.
 #[derive(Debug)]
-pub enum Member {
-    /// A node.
-    Node(NodeProcess),
-    /// A client.
+pub(crate) enum RunProcess {
+    /// With its reads of the archive, if the run has one.
+    Node(NodeProcess, Option<Reads>),
     Client(Actor),
 }
 
@@ -30,14 +31,13 @@ pub enum Member {
 pub struct NodeProcess {
     node: Node,
     pub(crate) knobs: Knobs,
-    out: Vec<NodeOutput>,
+    out: Vec<Action>,
     jobs: Vec<ProxyJob>,
-    archive: Option<ReadsKey>,
 }
 
 /// Makes the processes of a run.
 #[derive(Debug)]
-pub struct Cluster {
+pub(crate) struct Spawner {
     topology: Topology,
     knobs: Knobs,
     writers: u64,
@@ -45,10 +45,15 @@ pub struct Cluster {
     may_grow: bool,
 }
 
-impl Cluster {
+impl Spawner {
     /// A cluster with static roles, but for the leader's: any candidate may have that.
     #[must_use]
-    pub const fn new(topology: Topology, knobs: Knobs, writers: u64, shared: SharedHandle) -> Self {
+    pub(crate) const fn new(
+        topology: Topology,
+        knobs: Knobs,
+        writers: u64,
+        shared: SharedHandle,
+    ) -> Self {
         Self { topology, knobs, writers, shared, may_grow: false }
     }
 
@@ -59,12 +64,12 @@ impl Cluster {
     }
 }
 
-impl Spawn for Cluster {
-    type Process = Member;
+impl Spawn for Spawner {
+    type Process = RunProcess;
 
-    fn spawn(&mut self, me: Peer, rng: &mut Prng) -> Member {
+    fn spawn(&mut self, me: Peer, rng: &mut Prng) -> RunProcess {
         if me.node.0 >= FIRST_CLIENT {
-            return Member::Client(Actor::new(me, &self.shared, self.writers, rng));
+            return RunProcess::Client(Actor::new(me, &self.shared, self.writers, rng));
         }
         let may_lead = self.topology.candidates.contains(&me.node);
         let node = Node::new(me, may_lead.then(|| self.topology.clone()));
@@ -81,37 +86,34 @@ impl Spawn for Cluster {
             auditor.configure(me, &mut knobs);
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
-            return Member::Node(NodeProcess::new(node, knobs));
+            return RunProcess::Node(NodeProcess::new(node, knobs), None);
         };
         let budget_bytes = rng
             .pick(&[None, Some(0), Some(1), Some(2), Some(4)])
             .map(|of| of * knobs.segment_bytes);
-        let archive = Some(ReadsKey::new(Reads::new(archive, me.node, rng)));
-        Member::Node(NodeProcess {
-            archive,
-            ..NodeProcess::new(node.with_archive(budget_bytes), knobs)
-        })
+        let reads = Reads::new(archive, me.node, rng);
+        RunProcess::Node(NodeProcess::new(node.with_archive(budget_bytes), knobs), Some(reads))
     }
 }
 
-impl Process for Member {
+impl Process for RunProcess {
     fn step(&mut self, step: &mut Step<'_>, input: Input) {
         match self {
-            Self::Node(node) => node.step(step, input),
+            Self::Node(node, reads) => node.step_with(step, input, reads.as_ref()),
             Self::Client(client) => client.step(step, input),
         }
     }
 
     fn check(&self) {
         match self {
-            Self::Node(node) => node.check(),
+            Self::Node(node, _) => node.check(),
             Self::Client(client) => client.check(),
         }
     }
 
     fn line(&self) -> String {
         match self {
-            Self::Node(node) => node.line(),
+            Self::Node(node, _) => node.line(),
             Self::Client(client) => client.line(),
         }
     }
@@ -119,7 +121,7 @@ impl Process for Member {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), archive: None }
+        Self { node, knobs, out: Vec::new(), jobs: Vec::new() }
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -127,58 +129,72 @@ impl NodeProcess {
         let (mut node, mut rng, mut out) = (self.node.clone(), Prng::new(0), Vec::new());
         let to = node.peer().endpoint(Role::LogServer);
         let (now, wall, knobs) = (Time::ZERO, WallTime(0), &self.knobs);
-        let mut s = Surroundings { now, wall, knobs, rng: &mut rng, out: &mut out };
-        node.step(&mut s, NodeEvent::Message(Envelope { from, to, epoch: Epoch::ZERO, message }));
+        let mut s = Context { now, wall, knobs, rng: &mut rng, out: &mut out };
+        step_node(
+            &mut node,
+            &mut s,
+            NodeInput::Message(Envelope { from, to, epoch: Epoch::ZERO, message }),
+        );
         out.into_iter().find_map(|output| match output {
-            NodeOutput::Send(envelope) if envelope.to == from => Some(envelope.message),
+            Action::Send(envelope) if envelope.to == from => Some(envelope.message),
             _ => None,
         })
     }
-}
 
-impl Process for NodeProcess {
-    fn step(&mut self, step: &mut Step<'_>, input: Input) {
-        let Self { node, knobs, out, jobs, archive } = self;
-        let archive = archive.as_ref().map(ReadsKey::get);
+    fn step_with(&mut self, step: &mut Step<'_>, input: Input, archive: Option<&Reads>) {
+        let Self { node, knobs, out, jobs } = self;
         let mut is_timer_armed = !jobs.is_empty();
-        let mut s = Surroundings { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
+        let mut s = Context { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
-            Input::Boot => node.start(&mut s),
+            Input::Boot => step_node(node, &mut s, NodeInput::Start),
             Input::Message(envelope) => {
                 if envelope.from.role == Role::Client {
                     let principal = crate::workload::principal(envelope.from.node).into();
-                    node.set_id_scope(envelope.from.peer(), common::IdScope::new(principal, true));
+                    let scope = common::IdScope::new(principal, true);
+                    step_node(node, &mut s, NodeInput::IdScope(envelope.from.peer(), scope));
                 }
                 archive
                     .iter()
                     .for_each(|reads| reads.note_message(envelope.to.node, &envelope.message));
-                node.step(&mut s, NodeEvent::Message(*envelope));
+                step_node(node, &mut s, NodeInput::Message(*envelope));
             }
-            Input::PeerDown(peer) => node.step(&mut s, NodeEvent::PeerDown(peer)),
+            Input::PeerDown(peer) => step_node(node, &mut s, NodeInput::PeerDown(peer)),
             Input::Timer(WAKE) => {}
             Input::Timer(JOB_TIMER) => {
                 let mut job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
                 job.run(knobs);
-                node.finish_proxy_job(&mut s, job);
+                step_node(node, &mut s, NodeInput::ProxyJob(Box::new(job)));
                 is_timer_armed = false;
             }
             Input::Timer(TimerKey { role, epoch, timer }) => {
-                node.step(&mut s, NodeEvent::Timer(node::TimerKey { role, epoch, timer }));
+                step_node(node, &mut s, NodeInput::Timer(node::TimerKey { role, epoch, timer }));
             }
-            Input::Disk(completion) => node.step(&mut s, NodeEvent::Disk(completion)),
-            Input::Register(answer) => node.step(&mut s, NodeEvent::Register(answer)),
+            Input::Disk(completion) => step_node(node, &mut s, NodeInput::Disk(completion)),
+            Input::Register(answer) => step_node(node, &mut s, NodeInput::Register(answer)),
             Input::DialFailed(dead) => {
-                node.note_dead_peer(&mut s, Peer { node: dead, incarnation: Incarnation::MAX });
+                let peer = Peer { node: dead, incarnation: Incarnation::MAX };
+                step_node(node, &mut s, NodeInput::PeerDead(peer));
             }
             Input::Connected { .. } => panic!("a node dials nobody"),
         }
         archive.iter().for_each(|reads| reads.run(node, &mut s));
-        jobs.extend(core::iter::from_fn(|| node.take_proxy_job(&mut s)));
+        let earlier_count = s.out.len();
+        step_node(node, &mut s, NodeInput::DispatchProxyJobs);
+        for action in s.out.drain(earlier_count..) {
+            let Action::ProxyJob(job) = action else { unreachable!("{action:?}") };
+            jobs.push(*job);
+        }
         if !jobs.is_empty() && !is_timer_armed {
             let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));
             step.out.push(Effect::Arm { key: JOB_TIMER, at });
         }
         step.out.extend(self.out.drain(..).filter_map(effect));
+    }
+}
+
+impl Process for NodeProcess {
+    fn step(&mut self, step: &mut Step<'_>, input: Input) {
+        self.step_with(step, input, None);
     }
 
     fn check(&self) {
@@ -190,27 +206,22 @@ impl Process for NodeProcess {
     }
 }
 
-fn effect(output: NodeOutput) -> Option<Effect> {
+fn effect(output: Action) -> Option<Effect> {
     Some(match output {
-        NodeOutput::Send(envelope) => Effect::Send(Box::new(envelope)),
-        NodeOutput::Arm { key, at } => Effect::Arm { key: own(key), at },
-        NodeOutput::Disarm(key) => Effect::Disarm(own(key)),
-        NodeOutput::Disk(request) => Effect::Disk(request),
-        NodeOutput::Register(request) => Effect::Register(request),
-        NodeOutput::Halt(halt) => Effect::Halt(halt),
-        NodeOutput::Note(from, note) => Effect::Note(from, note),
-        NodeOutput::Mark(mark) => Effect::Mark(mark),
+        Action::Send(envelope) => Effect::Send(Box::new(envelope)),
+        Action::Arm { key, at } => Effect::Arm { key: own(key), at },
+        Action::Disarm(key) => Effect::Disarm(own(key)),
+        Action::Disk(request) => Effect::Disk(request),
+        Action::Register(request) => Effect::Register(request),
+        Action::Halt(halt) => Effect::Halt(halt),
+        Action::Note(from, note) => Effect::Note(from, note),
+        Action::Mark(mark) => Effect::Mark(mark),
         // Everybody is reachable here: addresses are the world's.
-        NodeOutput::Members(_) => return None,
+        Action::Members(_) => return None,
+        Action::Archive(..) | Action::ProxyJob(_) => unreachable!("taken at their dispatch"),
     })
 }
 
 const fn own(key: node::TimerKey) -> TimerKey {
     TimerKey { role: key.role, epoch: key.epoch, timer: key.timer }
 }
-
-/// Released programs may rely on these traits.
-const _: fn() = || {
-    const fn has_traits<T: Send + Sync + core::panic::UnwindSafe + core::panic::RefUnwindSafe>() {}
-    has_traits::<NodeProcess>();
-};

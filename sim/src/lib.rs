@@ -1,6 +1,5 @@
 //! The simulator: a cluster of real nodes and real clients in one thread, one seed, virtual time.
 
-#![expect(clippy::disallowed_macros, reason = "for `ReadsKey`; this lint takes no narrower scope")]
 #![forbid(unsafe_code)]
 
 mod archive;

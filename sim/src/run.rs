@@ -47,7 +47,7 @@ pub use self::liveness::run_liveness;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
 use crate::clock::Moment;
-use crate::cluster::Cluster;
+use crate::cluster::Spawner;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
 use crate::observe::ConsumerId;
@@ -188,7 +188,7 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 
 struct Run {
     config: Config,
-    world: World<Cluster>,
+    world: World<Spawner>,
     oracles: Oracles,
     shared: SharedHandle,
     #[cfg(feature = "kafka")]
@@ -242,7 +242,7 @@ enum Turn {
     Configuring(u64, u64),
 }
 
-struct Eyes<'a>(&'a World<Cluster>);
+struct Eyes<'a>(&'a World<Spawner>);
 
 impl Probe for Eyes<'_> {
     fn would_survive(&self, node: NodeId, file: File, offset: u64, bytes: u64) -> bool {
@@ -275,7 +275,7 @@ impl Run {
             shared.skipped.clone_from(&options.edits.operations);
         }
         let topology = config.layout.topology();
-        let cluster = Cluster::new(topology, config.knobs.clone(), config.writers, shared.clone());
+        let cluster = Spawner::new(topology, config.knobs.clone(), config.writers, shared.clone());
         let cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
         let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
         if config.rates.register_failover_ms > 0 {

@@ -13,7 +13,6 @@ mod checker;
 mod claims;
 mod mistakes;
 mod reads;
-mod reads_key;
 mod restores;
 
 use core::cell::{Cell, RefCell};
@@ -32,7 +31,6 @@ use self::bucket::{Connection, LOCATION, Server};
 pub(crate) use self::claims::Claim;
 use self::mistakes::Mistakes;
 pub(crate) use self::reads::Reads;
-pub(crate) use self::reads_key::ReadsKey;
 use crate::oracle::Violation;
 use crate::random::log_uniform;
 use crate::tasks::{Executor, Tasks};

@@ -7,7 +7,8 @@ use archive::Reader;
 use archive::internal::{Location, Member};
 use common::archive::{Read, Request, Response};
 use common::{Message, NodeId, Prng, Time, Version};
-use node::{ArchiveRequestId, Node, Surroundings};
+use node::internal::{Action, Context, Input, step};
+use node::{ArchiveRequestId, Node};
 
 use super::bucket::LOCATION;
 use super::{Archive, HOME};
@@ -49,14 +50,17 @@ impl Reads {
     }
 
     /// Passes requests and responses on until all wait.
-    pub(crate) fn run(&self, node: &mut Node, s: &mut Surroundings<'_>) {
+    pub(crate) fn run(&self, node: &mut Node, s: &mut Context<'_>) {
         if self.poll_at.get().is_some_and(|at| at <= s.now) {
             let newest = node.log_server().eviction_status().newest;
             self.poll(s.now, newest.map_or(Version::ZERO, |eviction| eviction.last));
         }
         loop {
-            while let Some((id, request)) = node.take_archive_request() {
-                self.start(id, request);
+            let earlier_count = s.out.len();
+            step(node, s, Input::DispatchArchiveRequests);
+            for action in s.out.drain(earlier_count..) {
+                let Action::Archive(id, request) = action else { unreachable!("{action:?}") };
+                self.start(id, *request);
             }
             self.executor.run(s.now, s.wall);
             let responses = self.responses.take();
@@ -70,7 +74,7 @@ impl Reads {
                         .borrow_mut()
                         .extend(evictions.iter().map(|of| (node.peer().node, *of)));
                 }
-                node.handle_archive_response(s, id, response);
+                step(node, s, Input::Archive(id, response));
             }
         }
     }

@@ -41,7 +41,7 @@ use kafka::Gateway;
 pub(crate) use self::host::Host;
 use self::partition::Partition;
 use crate::clock::Moment;
-use crate::cluster::Cluster;
+use crate::cluster::Spawner;
 use crate::faults::Fault;
 use crate::oracle::Violation;
 use crate::tasks::{Executor, WAKE};
@@ -110,7 +110,7 @@ impl Workload {
     }
 
     /// Called after every event of the world.
-    pub(crate) fn step(&self, world: &mut World<Cluster>) -> Result<(), Violation> {
+    pub(crate) fn step(&self, world: &mut World<Spawner>) -> Result<(), Violation> {
         let now = Time::ZERO.plus(Duration::from_nanos(world.now().0));
         while self.executor.run(now, WallTime(0)) {
             self.lines.iter().flat_map(RefCell::take).for_each(|line| world.say(|| line));

@@ -10,7 +10,7 @@ use common::register::RegisterState;
 use common::{Endpoint, Incarnation, Mark, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
 
 use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
-use crate::cluster::Member;
+use crate::cluster::RunProcess;
 use crate::faults;
 use crate::oracle::Violation;
 
@@ -160,7 +160,7 @@ impl Run {
     }
 
     fn next_offset(&self, node: NodeId, stream: StreamId) -> Option<Offset> {
-        let Member::Node(process) = self.world.process(node)? else { return None };
+        let RunProcess::Node(process, _) = self.world.process(node)? else { return None };
         let describe = Describe { request: RequestId(1), streams: vec![stream] };
         let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
         match process.ask_log_server(operator.endpoint(Role::Client), describe.into())? {

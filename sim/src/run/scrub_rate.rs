@@ -4,7 +4,7 @@
 //! log within [`LIVENESS_MS`], so the rate is raised after the faults, as an operator would raise it.
 
 use super::{LIVENESS_MS, Run};
-use crate::cluster::Member;
+use crate::cluster::RunProcess;
 
 const RAISED: &str = "scrub_rate_raised";
 
@@ -14,7 +14,7 @@ impl Run {
             let disk = self.world.disk(node);
             let rate_min = disk.used_bytes() * 1000 / LIVENESS_MS;
             if disk.is_harmed()
-                && let Some(Member::Node(process)) = self.world.process_mut(node)
+                && let Some(RunProcess::Node(process, _)) = self.world.process_mut(node)
                 && process.knobs.scrub_bytes_per_second < rate_min
             {
                 // Leaves half of the time for disk latency, the pause between passes and the repair.
@@ -55,7 +55,9 @@ mod tests {
             run.raise_slow_scrubs();
             let expected =
                 if is_raised { run.world.disk(node).used_bytes() / 60 * 2 } else { rate };
-            let Some(Member::Node(process)) = run.world.process(node) else { panic!("it is down") };
+            let Some(RunProcess::Node(process, _)) = run.world.process(node) else {
+                panic!("it is down")
+            };
             assert_eq!(process.knobs.scrub_bytes_per_second, expected);
         }
     }
