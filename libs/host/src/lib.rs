@@ -7,18 +7,20 @@
 
 #[doc(hidden)]
 pub mod access;
-mod api;
+mod clock;
 pub mod definition;
 mod health;
 pub mod host;
 #[doc(hidden)]
 pub mod http;
+mod identity;
 #[doc(hidden)]
 pub mod member;
+mod own_client;
 pub mod register;
 #[doc(hidden)]
 pub mod small_file;
 #[doc(hidden)]
 pub mod stderr;
-mod table_store;
+mod validity;
 mod worker;

@@ -1,20 +1,24 @@
 //! A thread that runs one future on a runtime of its own.
 
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use client::{Client, ConnectOptions};
-use millrace_client::{Database, Limits};
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::oneshot;
-
-const CONNECT_RETRY: Duration = Duration::from_secs(1);
 
 /// Dropping it drops the future and its tasks, and waits for the thread.
 pub(crate) struct Worker(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
 impl Worker {
     pub(crate) fn start(name: &str, work: impl AsyncFnOnce() + Send + 'static) -> Result<Self> {
+        Self::start_boxed(name, Box::new(|| Box::pin(async move { work().await })))
+    }
+
+    /// Not generic, so the thread and its runtime are compiled once.
+    fn start_boxed(
+        name: &str,
+        work: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>,
+    ) -> Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -37,20 +41,5 @@ impl Drop for Worker {
         drop(stop);
         // A panic has been printed by then.
         let _ended = thread.join();
-    }
-}
-
-/// Connects to the node's own cluster, however long that takes.
-pub(crate) async fn connect(cluster: &(Vec<String>, ConnectOptions), limits: Limits) -> Database {
-    loop {
-        let connect = async {
-            let client = Client::connect(cluster.0.clone(), cluster.1.clone()).await?;
-            anyhow::Ok(Database::on_client(client, limits).await?)
-        };
-        match connect.await {
-            Ok(db) => return db,
-            Err(error) => tracing::info!("the node cannot connect to its cluster: {error:#}"),
-        }
-        tokio::time::sleep(CONNECT_RETRY).await;
     }
 }

@@ -14,7 +14,7 @@ const SERVE_FILTER: &str = "warn,millrace::events=info";
 const MESSAGES: &str = "millrace::messages";
 
 /// Modules that have moved since a release, whose filters keep working.
-const MOVED_TARGETS: [(&str, &str); 9] = [
+const MOVED_TARGETS: [(&str, &str); 11] = [
     ("millrace::host::keeper", "millrace::host::enforcer"),
     ("millrace::member", "millrace_host::member"),
     ("millrace::access", "millrace_host::access"),
@@ -22,6 +22,8 @@ const MOVED_TARGETS: [(&str, &str); 9] = [
     ("millrace::host", "millrace_host::host"),
     ("millrace::http", "millrace_host::http"),
     ("millrace::register", "millrace_host::register"),
+    ("millrace_host::host::identity", "millrace_host::identity"),
+    ("millrace_host::table_store", "table_store"),
     ("client::face", "client::async_client"),
     ("common::quic", "common::transport"),
 ];

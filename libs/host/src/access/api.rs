@@ -1,30 +1,47 @@
 //! The policy for callers of the API.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::Permission;
 use axum::http::HeaderValue;
 use common::Refusal;
+use futures_util::future::BoxFuture;
 use kafka_listener::Users;
 
 use super::http::FAILURE_DELAY;
 use super::names::Companion;
 use super::policy::Operation;
-use super::{Access, Account, Caller, Denied, Direction, Principal, Protocol};
-use crate::http::connection::Peer;
+use super::{Access, Account, Caller, Denied, Direction, Peer, Principal, Protocol};
 
-/// An authenticated caller. A connection keeps its last one, because passwords are slow to check.
-pub(crate) struct Login {
+/// The policy for one connection.
+pub(crate) struct ApiAuthenticator {
+    pub(crate) access: Access,
+    pub(crate) peer: Peer,
+}
+
+struct Login {
     access: Access,
     caller: Caller,
     id_owner: u64,
-    pub(crate) account: Account,
+    account: Account,
     /// The header with the password, and the users that it was checked against.
     password: Option<(HeaderValue, Arc<Users>)>,
 }
 
+impl api_listener::Authenticator for ApiAuthenticator {
+    fn log_in<'a>(
+        &'a self,
+        authorization: Option<&'a HeaderValue>,
+    ) -> BoxFuture<'a, Result<Arc<dyn api_listener::Login>, Refusal>> {
+        Box::pin(async move {
+            Ok(Arc::new(Login::new(&self.access, &self.peer, authorization).await?) as _)
+        })
+    }
+}
+
 impl Login {
-    pub(crate) async fn new(
+    async fn new(
         access: &Access,
         peer: &Peer,
         authorization: Option<&HeaderValue>,
@@ -50,20 +67,40 @@ impl Login {
         *slot = Some(account.connect()?);
         Ok(Self { access: access.clone(), caller, id_owner, account, password })
     }
+}
 
-    /// Whether a request with this header has the same login.
-    pub(crate) fn covers(&self, authorization: Option<&HeaderValue>) -> bool {
+impl api_listener::Login for Login {
+    fn covers(&self, authorization: Option<&HeaderValue>) -> bool {
         self.password.as_ref().map(|(header, _)| header) == authorization && self.is_current()
     }
 
-    /// False once the user's password has changed, or the principal has left the policy.
-    pub(crate) fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         let is_unchanged = |users: &Users| match (&self.caller.principal, self.access.users()) {
             (Principal::Named(name), Some(now)) => now.agrees_on(name, users),
             _ => false,
         };
         self.password.as_ref().is_none_or(|(_, users)| is_unchanged(users))
             && self.access.grants(&self.caller.principal).is_listed
+    }
+
+    fn begin_pull(&self, node_max: u64) -> Result<Box<dyn Send + Sync>, Refusal> {
+        Ok(Box::new(self.account.begin_pull(node_max)?))
+    }
+
+    fn pause_within(
+        &self,
+        direction: api_listener::Direction,
+        longest: Duration,
+    ) -> Result<Duration, Refusal> {
+        self.account.pause_within(direction.into(), longest)
+    }
+
+    fn charge(&self, direction: api_listener::Direction, bytes: u64) {
+        self.account.charge(direction.into(), bytes);
+    }
+
+    fn refund(&self, direction: api_listener::Direction, bytes: u64) {
+        self.account.refund(direction.into(), bytes);
     }
 }
 
@@ -103,5 +140,14 @@ impl api::Caller for Login {
             Permission::Cursor(name) => Denied::named("use", "cursor", name),
         };
         self.access.deny(&self.caller, &denied)
+    }
+}
+
+impl From<api_listener::Direction> for Direction {
+    fn from(direction: api_listener::Direction) -> Self {
+        match direction {
+            api_listener::Direction::Read => Self::Read,
+            api_listener::Direction::Write => Self::Write,
+        }
     }
 }

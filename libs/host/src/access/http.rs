@@ -1,5 +1,7 @@
 //! The policy for HTTP, as a layer over all routes. A route without a rule here is for cluster admins.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::HttpBody;
@@ -10,18 +12,30 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use common::{Code, Refusal};
+use rustls::pki_types::CertificateDer;
 use serde::Deserialize;
 use serde_json::json;
+use tokio::sync::Mutex;
 
 use super::policy::Operation;
-use super::{Access, Account, Caller, Denied, Direction, Grants, Principal, Protocol};
-use crate::http::connection::Peer;
+use super::{Access, Account, Caller, Denied, Direction, Grants, Principal, Protocol, Slot};
 
 /// Probes have no credentials.
 const OPEN_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 /// Slows down password guessing.
 pub(super) const FAILURE_DELAY: Duration = Duration::from_millis(100);
 const CHALLENGE: &str = r#"Basic realm="Millrace", charset="UTF-8""#;
+
+/// Who sent a request. It is in the extensions of every request.
+#[derive(Clone, Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: SocketAddr,
+    pub(crate) has_tls: bool,
+    /// The chain that TLS has verified, the client's own certificate first. Empty if it presented none.
+    pub(crate) certificates: Arc<[CertificateDer<'static>]>,
+    /// Counts the connection for the principal of its latest request.
+    pub(crate) slot: Arc<Mutex<Option<Slot>>>,
+}
 
 #[derive(Deserialize)]
 struct RecordsQuery {

@@ -35,9 +35,10 @@ use kafka_listener::Users;
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 
-pub(crate) use self::api::Login;
+pub(crate) use self::api::ApiAuthenticator;
 use self::denials::Denials;
 pub(crate) use self::denials::Denied;
+pub(crate) use self::http::Peer;
 use self::identity::Trust;
 pub(crate) use self::identity::{Caller, Principal, Protocol};
 pub(crate) use self::kafka::KafkaAdmission;

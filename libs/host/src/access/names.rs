@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result};
-use client::async_client::{Client, ConnectOptions};
+use anyhow::Result;
 use common::StreamId;
 use common::catalog::{Catalog, Kind, expiry_name, import_name, priority_name, snapshot_name};
 use tokio::sync::mpsc;
+
+use crate::own_client::OwnClient;
+use crate::worker::Worker;
 
 /// What is known of the catalog. It has at most one entry for each stream that was ever created.
 #[derive(Debug, Default)]
@@ -28,10 +30,11 @@ pub(super) enum Companion {
     Expiry(StreamId),
 }
 
-/// The thread that reads the catalog, one lookup at a time. It ends after this is dropped.
+/// The thread that reads the catalog, one lookup at a time.
 pub(crate) struct Lookups {
     requests: mpsc::Sender<BTreeSet<StreamId>>,
     responses: mpsc::Receiver<Result<Names, String>>,
+    _worker: Worker,
 }
 
 impl Names {
@@ -82,20 +85,14 @@ impl Companion {
 
 impl Lookups {
     /// `cluster` must connect as a node. It is first used by the first lookup.
-    pub(crate) fn start(cluster: (Vec<String>, ConnectOptions)) -> Result<Self> {
+    pub(crate) fn start(cluster: OwnClient) -> Result<Self> {
         let ((requests, mut asked), (found, responses)) = (mpsc::channel(1), mpsc::channel(1));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let serve = async move {
-            let mut client = None;
+        let _worker = Worker::start("stream-names", async move || {
             while let Some(wanted) = asked.recv().await {
-                let _dropped = found.send(look_up(&mut client, &cluster, wanted).await).await;
+                let _dropped = found.send(look_up(&cluster, wanted).await).await;
             }
-        };
-        let thread = std::thread::Builder::new().name("stream-names".to_owned());
-        thread
-            .spawn(move || runtime.block_on(serve))
-            .context("starting the stream-names thread")?;
-        Ok(Self { requests, responses })
+        })?;
+        Ok(Self { requests, responses, _worker })
     }
 
     /// The previous lookup must have been answered.
@@ -109,18 +106,8 @@ impl Lookups {
     }
 }
 
-async fn look_up(
-    client: &mut Option<Client>,
-    cluster: &(Vec<String>, ConnectOptions),
-    wanted: BTreeSet<StreamId>,
-) -> Result<Names, String> {
-    let client = match client {
-        Some(client) => client,
-        None => {
-            let connected = Client::connect(cluster.0.clone(), cluster.1.clone()).await;
-            client.insert(connected.map_err(|error| error.to_string())?)
-        }
-    };
+async fn look_up(cluster: &OwnClient, wanted: BTreeSet<StreamId>) -> Result<Names, String> {
+    let client = cluster.try_connect().await.map_err(|error| error.to_string())?;
     let read = client.handle().catalog(move |catalog| Names::read(catalog, wanted));
     read.await.map_err(|error| error.to_string())
 }

@@ -11,7 +11,7 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::host::not_after;
+use crate::validity::not_after;
 
 /// The wall clock may jump, so no wait for an expiry is longer.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);

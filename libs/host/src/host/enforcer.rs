@@ -17,17 +17,14 @@
 //! of them may enforce next. Only the alarm for overdue cursors reads the wall clock.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use client::Enforced;
-use client::async_client::{Client, ConnectOptions, Tidied};
-use common::message::NodeAddress;
+use client::async_client::{Client, Tidied};
 use common::retention::{Expiry, Retention};
-use common::transport::tls::ClientTls;
 use common::{NodeId, StreamId, Version};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -37,6 +34,7 @@ use super::audit::AuditRetention;
 use super::groups::Groups;
 use super::purge::Purge;
 use super::tables;
+use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
 /// Streams that are enforced at once.
@@ -45,16 +43,13 @@ pub(super) const IN_FLIGHT: usize = 16;
 const OVERDUE_NAMED_MAX: usize = 100;
 /// Steps of tidying the ledger in one pass, at most.
 const TIDY_STEPS_MAX: usize = 64;
-/// How long one try to connect takes; then it is reported, and tried again.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
 /// After a pass that failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Whom to ask, and as whom.
-#[derive(Clone, Debug)]
+/// The settings of the enforcer.
 pub(super) struct EnforcerOptions {
     pub(super) node: NodeId,
-    pub(super) cluster: (Vec<String>, ConnectOptions),
+    pub(super) cluster: OwnClient,
     /// Between two passes.
     pub(super) pass: Duration,
     pub(super) pull_streams_max: u64,
@@ -142,7 +137,7 @@ async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
     loop {
         let passed = match &client {
             Some(client) => pass(client, options.node, report, &mut done).await,
-            None => match connect(options).await {
+            None => match options.cluster.try_connect().await {
                 Ok(connected) => {
                     let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
                     tokio::task::spawn_local(tables::compact(
@@ -172,32 +167,6 @@ async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
         with(report, |report| report.last_error = error);
         tokio::time::sleep(wait).await;
     }
-}
-
-async fn connect(options: &EnforcerOptions) -> Result<Client> {
-    let (addresses, connect) = options.cluster.clone();
-    Ok(Client::connect(addresses, connect).await?)
-}
-
-/// How a node connects to its own cluster. `listen` is used only if no nodes are `known`.
-pub(super) fn own_client(
-    tls: ClientTls,
-    listen: SocketAddr,
-    known: Vec<NodeAddress>,
-) -> (Vec<String>, ConnectOptions) {
-    let addresses = if known.is_empty() { vec![reachable(listen).to_string()] } else { Vec::new() };
-    let defaults = ConnectOptions::new(tls.ca.clone());
-    (addresses, ConnectOptions { tls, known, connect_timeout: CONNECT_PATIENCE, ..defaults })
-}
-
-/// Where one that listens everywhere is reached on its own machine.
-fn reachable(listen: SocketAddr) -> SocketAddr {
-    let loopback = match listen.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    SocketAddr::new(loopback, listen.port())
 }
 
 async fn pass(

@@ -3,15 +3,12 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
 use common::transport::tls::{self, ServerTls};
-use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
-use x509_cert::Certificate;
-use x509_cert::der::{DateTime, Decode};
-use x509_cert::time::Validity;
+use x509_cert::der::DateTime;
 
 use crate::register::RegisterTls;
+use crate::validity::not_after;
 
 const DAY_SECONDS: i64 = 86_400;
 const WARN_AHEAD_SECONDS: i64 = 30 * DAY_SECONDS;
@@ -107,25 +104,6 @@ pub(super) fn of_node(tls: &ServerTls) -> Vec<Expiry> {
     ])
 }
 
-/// Refuses a certificate that has expired or is not valid yet.
-pub(super) fn check_valid_now(certificate: &[u8]) -> Result<()> {
-    let Validity { not_before, not_after } = validity(certificate)?;
-    ensure!(
-        (not_before.to_system_time()..=not_after.to_system_time()).contains(&SystemTime::now()),
-        "the certificate is valid only from {not_before} to {not_after}"
-    );
-    Ok(())
-}
-
-/// The earliest expiry among these certificates.
-pub fn not_after(certificates: &[CertificateDer<'_>]) -> Result<DateTime> {
-    let mut earliest = DateTime::INFINITY;
-    for certificate in certificates {
-        earliest = earliest.min(validity(certificate)?.not_after.to_date_time());
-    }
-    Ok(earliest)
-}
-
 /// A certificate that TLS accepts and this stricter parser does not must not stop the node.
 fn read_all<const N: usize>(files: [(&'static str, Option<&PathBuf>); N]) -> Vec<Expiry> {
     let read = |(name, path): (&'static str, Option<&PathBuf>)| {
@@ -137,11 +115,6 @@ fn read_all<const N: usize>(files: [(&'static str, Option<&PathBuf>); N]) -> Vec
         Some(Expiry { name, not_after: not_after.ok()?, path })
     };
     files.into_iter().filter_map(read).collect()
-}
-
-fn validity(certificate: &[u8]) -> Result<Validity> {
-    let parsed = Certificate::from_der(certificate).map_err(anyhow::Error::msg)?;
-    Ok(parsed.tbs_certificate.validity)
 }
 
 #[cfg(test)]

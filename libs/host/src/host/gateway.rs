@@ -50,13 +50,12 @@ impl Host {
             config.broker_id = place.node.0.try_into().map_err(too_large)?;
             config.cluster_id.clone_from(&place.cluster);
         }
-        let mut cluster = self.own_client.clone();
+        let mut cluster = self.own_client.with_knobs(host.knobs.clone()).settings();
         if self.is_native_address(socket.address()?) {
             // Over TCP, the gateway would dial itself and wait for the timeout.
             let known = cluster.1.known.iter_mut().map(|known| &mut known.address);
             cluster.0.iter_mut().chain(known).for_each(|address| address.insert_str(0, "quic://"));
         }
-        cluster.1.knobs = host.knobs.clone();
         config.knobs = host.knobs.clone();
         config.ages = Arc::unwrap_or_clone(AgesFile::open(&host.directory)?.ages());
         let advertised = match config.host.parse() {

@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use client::async_client::ConnectOptions;
 use common::message::Pulled;
 use common::transaction::{self, request_bytes};
 use common::transport::{CloseCode, Connection, ConnectionId};
@@ -20,6 +19,7 @@ use common::{Code, Message, Refusal, StreamId};
 use super::Host;
 use super::throttle::Inbound;
 use crate::access::{self, Access, Caller, Denied, Lookups, Names, Principal, Protocol, Verdict};
+use crate::own_client::OwnClient;
 
 /// Once this many bytes are held, further messages are refused as `overloaded`.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -45,10 +45,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn start(
-        access: &Access,
-        own_client: (Vec<String>, ConnectOptions),
-    ) -> Result<Self> {
+    pub(super) fn start(access: &Access, own_client: OwnClient) -> Result<Self> {
         Ok(Self {
             access: access.clone(),
             names: Names::default(),

@@ -35,7 +35,7 @@ use common::{Backoff, Code, Incarnation, Knobs, NodeId, Peer, Prng, Refusal};
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 
-use super::place::Place;
+use super::Place;
 use crate::definition::DefinedNode;
 
 /// Waiting between dials, ms, at most: a node that starts again is found this soon.

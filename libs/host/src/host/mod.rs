@@ -11,7 +11,6 @@
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
 //! one burst is in one batch. The outputs of a step are carried out in their order at once.
 
-mod adopted;
 mod ages;
 mod api;
 mod archive;
@@ -24,7 +23,6 @@ mod expiry;
 mod gateway;
 mod groups;
 mod guard;
-mod identity;
 mod idle;
 mod mesh;
 mod monitor;
@@ -32,7 +30,6 @@ mod network;
 mod nodes;
 mod open;
 mod peers;
-mod place;
 mod proxy_threads;
 mod purge;
 mod register;
@@ -47,7 +44,7 @@ mod watch;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use common::disk::DiskCompletion;
@@ -68,20 +65,13 @@ use self::disk::Disk;
 use self::enforcer::{EnforcerOptions, EnforcerThread};
 use self::expiry::Expiries;
 #[doc(hidden)]
-pub use self::expiry::not_after;
-#[doc(hidden)]
 pub use self::gateway::GatewayOptions;
-#[doc(hidden)]
-pub use self::identity::{
-    adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
-};
 use self::idle::IdlePoll;
 use self::mesh::Mesh;
 use self::monitor::Monitor;
 #[doc(hidden)]
 pub use self::network::{CONNECTIONS_MAX, CONNECTIONS_MIN, NetworkOptions};
 use self::peers::Peers;
-pub use self::place::Place;
 use self::proxy_threads::ProxyThreads;
 use self::register::RegisterThread;
 #[doc(hidden)]
@@ -93,9 +83,18 @@ use self::report::Meters;
 use self::table_reads::TableReads;
 use self::timers::Timers;
 use crate::access::{Access, Revocation};
-use crate::api::ApiListener;
-use crate::http::{HttpThread, StatusRequest};
+#[doc(hidden)]
+pub use crate::clock::{seed, wall};
+use crate::http::{StatusRequest, listener::Listener};
+#[doc(hidden)]
+pub use crate::identity::{
+    adopt_log, belong_to, check_format, create_identity, id_in_log, identity_of,
+};
+pub use crate::member::place::Place;
+use crate::own_client::OwnClient;
 use crate::register::{RegisterOptions, corruption};
+#[doc(hidden)]
+pub use crate::validity::not_after;
 pub use cli_support::layout::development_tls;
 pub use cli_support::process;
 
@@ -191,20 +190,20 @@ pub struct Host {
     meters: Meters,
     monitor: Monitor,
     /// Ends with the host.
-    http: Option<HttpThread>,
+    http: Option<Listener>,
     requests: mpsc::Receiver<StatusRequest>,
     /// Started when the first epoch serves; ends with the host.
     enforcer: Option<EnforcerThread>,
     enforcer_options: Option<EnforcerOptions>,
     archive: Option<ArchiveThreads>,
-    api: Option<ApiListener>,
+    api: Option<Listener>,
     gateway: Option<kafka_listener::Listener>,
     bound_gateway: Option<(kafka_listener::Bound, kafka_listener::Options)>,
     tls: ServerTls,
     reloader: Reloader,
     revocation: Revocation,
     expiries: Expiries,
-    own_client: (Vec<String>, client::ConnectOptions),
+    own_client: OwnClient,
     halt: Option<Halt>,
     idle: IdlePoll,
     readiness: Readiness,
@@ -226,12 +225,12 @@ impl Host {
     /// Where HTTP is served.
     #[must_use]
     pub fn http_address(&self) -> Option<SocketAddr> {
-        self.http.as_ref().map(HttpThread::address)
+        self.http.as_ref().map(Listener::address)
     }
 
     #[doc(hidden)]
     pub fn has_http_tls(&self) -> bool {
-        self.http.as_ref().is_some_and(HttpThread::has_tls)
+        self.http.as_ref().is_some_and(Listener::has_tls)
     }
 
     /// What the log disk runs on, for people.
@@ -533,12 +532,6 @@ impl Host {
     }
 }
 
-#[doc(hidden)]
-pub fn wall() -> WallTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    WallTime(u64::try_from(since.as_micros()).expect("less than 584,542 years"))
-}
-
 /// The register's next answer; never, where there is no register.
 async fn next_answer(register: &mut Option<RegisterThread>) -> RegisterAnswer {
     match register {
@@ -552,12 +545,4 @@ async fn sleep_until(at: Option<Instant>) {
         Some(at) => tokio::time::sleep_until(at.into()).await,
         None => std::future::pending().await,
     }
-}
-
-/// Randomness from the system, once: everything else is drawn from it.
-#[doc(hidden)]
-pub fn seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    let hasher = std::hash::RandomState::new().build_hasher();
-    hasher.finish() ^ wall().0.rotate_left(32) ^ u64::from(std::process::id())
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::ConnectOptions;
 use common::message::{Status, StatusReply};
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, Incarnation, NodeId, Note, RequestId, Role};
@@ -16,6 +15,7 @@ use super::{Host, HostOptions, ServeOptions};
 use crate::health::summary::Summary;
 use crate::health::{Events, History, Overview};
 use crate::http::page::{Exposure, Page, Snapshot};
+use crate::own_client::OwnClient;
 
 /// Marks a node's status request as one for the summary. An older release responds with its full status.
 pub(super) const SUMMARY_REQUEST: RequestId = RequestId(1);
@@ -40,11 +40,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(
-        options: &HostOptions,
-        serve: &ServeOptions,
-        own_client: &(Vec<String>, ConnectOptions),
-    ) -> Self {
+    pub(super) fn new(options: &HostOptions, serve: &ServeOptions, own_client: &OwnClient) -> Self {
         let (snapshots, receiver) = watch::channel(None);
         // A policy has checked the request before it reaches the page.
         let exposure = if serve.http_records || serve.access.is_some() {
@@ -65,7 +61,7 @@ impl Monitor {
             events: Events::default(),
             history: History::default(),
             snapshots,
-            page: Page::new(receiver, own_client.clone(), exposure),
+            page: Page::new(receiver, own_client.another(), exposure),
         }
     }
 

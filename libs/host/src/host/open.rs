@@ -1,33 +1,30 @@
 //! Opens everything that a node needs before it runs.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use client::ConnectOptions;
 use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Development, ServerTls};
 use common::transport::{self, QuicEndpoint};
 use common::{Peer, Prng};
 use node::{Node, Readiness};
 use sequencer::leader::Topology;
+use table_store::DiskStore;
 use tokio::sync::mpsc;
 
 use super::ages::AgesFile;
 use super::archive::ArchiveThreads;
 use super::audit::AuditRetention;
 use super::disk::Disk;
-use super::enforcer::{self, EnforcerOptions};
+use super::enforcer::EnforcerOptions;
 use super::expiry::Expiries;
 use super::guard::Guard;
-use super::identity::{self, Claim, check_format, id_in_log};
 use super::idle::IdlePoll;
 use super::mesh::Mesh;
 use super::monitor::Monitor;
 use super::network::NetworkOptions;
 use super::peers::Peers;
-use super::place::Place;
 use super::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use super::register::RegisterThread;
 use super::reload::Reloader;
@@ -40,8 +37,10 @@ use super::{
     seed,
 };
 use crate::access::{Access, Revocation, Verifier};
-use crate::http::{HttpThread, StatusRequest};
-use crate::table_store::DiskStore;
+use crate::http::{StatusRequest, listener::Listener};
+use crate::identity::{self, Claim, check_format, id_in_log};
+use crate::member::place::Place;
+use crate::own_client::OwnClient;
 
 /// The node's TLS settings.
 struct Certificates {
@@ -94,13 +93,14 @@ impl Host {
         let (endpoint, events) = network.bind(options.listen, bind)?;
         let network_threads = network.start_threads(&endpoint).context("network threads")?;
 
-        let own_client =
-            own_client(options, own_tls, endpoint.local_addr().unwrap_or(options.listen));
-        let guard = access.map(|access| Guard::start(access, own_client.clone())).transpose()?;
+        let bound = endpoint.local_addr().unwrap_or(options.listen);
+        let nodes = place.map(Place::addresses).unwrap_or_default();
+        let own_client = OwnClient::new(own_tls, bound, nodes, &options.knobs);
+        let guard = access.map(|access| Guard::start(access, own_client.another())).transpose()?;
         let has_peers = place.is_some_and(|place| place.nodes.len() > 1);
         let enforcer_options = (!options.retention_pass.is_zero()).then(|| EnforcerOptions {
             node: peer.node,
-            cluster: own_client.clone(),
+            cluster: own_client.another(),
             pass: options.retention_pass,
             pull_streams_max: options.knobs.pull_streams_max,
             compaction_lag_max: serve.archive.as_ref().map(|archive| archive.purge_interval),
@@ -116,7 +116,7 @@ impl Host {
             (new_node(peer, place, directory, proxy_threads.count())?, None);
         if let Some(given) = &serve.archive {
             node = node.with_archive(given.budget_bytes);
-            archive = Some(ArchiveThreads::start(peer.node, given, options, own_client.clone())?);
+            archive = Some(ArchiveThreads::start(peer.node, given, options, own_client.another())?);
         }
         Ok(Self {
             node,
@@ -149,7 +149,7 @@ impl Host {
             table_reads: TableReads::start(
                 peer.node,
                 DiskStore::new(directory, options.disk.reserve_free_bytes),
-                own_client.clone(),
+                own_client.another(),
             )?,
             bound_gateway: None,
             expiries: Expiries::read(&tls, register_tls),
@@ -196,22 +196,6 @@ fn certificates(options: &HostOptions, access: Option<&Access>) -> Result<Certif
     Ok(Certificates { accepting, dialing, own_client })
 }
 
-/// How the node's own clients connect.
-fn own_client(
-    options: &HostOptions,
-    tls: ClientTls,
-    bound: SocketAddr,
-) -> (Vec<String>, ConnectOptions) {
-    let nodes = options.place.as_ref().map(Place::addresses).unwrap_or_default();
-    let (addresses, mut connect) = enforcer::own_client(tls, bound, nodes);
-    // Snapshot chunks, deletes of expired rows and lists of tables must fit the node's limits.
-    connect.knobs.transaction_bytes_max = options.knobs.transaction_bytes_max;
-    connect.knobs.key_bytes_max = options.knobs.key_bytes_max;
-    connect.knobs.transaction_ranges_max = options.knobs.transaction_ranges_max;
-    connect.knobs.pull_streams_max = options.knobs.pull_streams_max;
-    (addresses, connect)
-}
-
 /// Without `--http`, the receiver never yields a request.
 fn start_http(
     options: &HostOptions,
@@ -219,14 +203,14 @@ fn start_http(
     tls: &ServerTls,
     revocation: &Revocation,
     monitor: &Monitor,
-) -> Result<(Option<HttpThread>, mpsc::Receiver<StatusRequest>)> {
+) -> Result<(Option<Listener>, mpsc::Receiver<StatusRequest>)> {
     let tls = serve
         .http_tls
         .then(|| tls.tcp_config_with_optional_client_auth())
         .transpose()?
         .map(Arc::new);
     let Some(listen) = options.http else { return Ok((None, mpsc::channel(1).1)) };
-    let (http, requests) = HttpThread::start(
+    let (http, requests) = crate::http::start(
         listen,
         tls,
         revocation.clone(),

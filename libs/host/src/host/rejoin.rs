@@ -19,8 +19,9 @@ use common::{Incarnation, NodeId};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use super::{Host, HostOptions, NODE_DIAL_DEADLINE, identity};
+use super::{Host, HostOptions, NODE_DIAL_DEADLINE};
 use crate::definition::DefinedNode;
+use crate::identity;
 
 /// The pause between two status requests to a peer.
 const POLL_PAUSE: Duration = Duration::from_millis(100);

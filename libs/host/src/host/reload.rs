@@ -150,7 +150,11 @@ impl Host {
             mesh.replace_voucher(voucher);
         }
         if let Some(api) = &self.api {
-            api.replace_tls(if self.access().is_some() { &tls.http } else { &tls.kafka });
+            api.replace_tls(super::api::with_alpn(if self.access().is_some() {
+                &tls.http
+            } else {
+                &tls.kafka
+            }));
         }
         if let Some(http) = &self.http {
             http.replace_tls(tls.http);
@@ -200,7 +204,7 @@ impl TlsFiles {
         let at_file = || path.display().to_string();
         // Each part above has read the file itself, and they must agree on the node's own certificate.
         ensure!(tls::certificates(path)? == chain, "{} changed while it was read", at_file());
-        expiry::check_valid_now(&chain[0]).with_context(at_file)?;
+        crate::validity::check_valid_now(&chain[0]).with_context(at_file)?;
         if let (Some(voucher), Some(name)) = (&loaded.voucher, &self.tls_name) {
             let vouched = voucher.vouch(&chain, name);
             vouched.map_err(|why| anyhow!("peers would refuse it: {why}")).with_context(at_file)?;

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::ConnectOptions;
 use common::message::{ReadRows, Refused};
 use common::wire::Envelope;
 use common::{Code, Endpoint, Epoch, Message, NodeId, Refusal, Role};
 use futures_util::{StreamExt, stream};
 use millrace_client::Limits;
+use table_store::DiskStore;
 use tables::{Settings, TableServer};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Host;
-use crate::table_store::DiskStore;
-use crate::worker::{self, Worker};
+use crate::own_client::OwnClient;
+use crate::worker::Worker;
 
 /// Reads that wait for the server, of all clients and of one.
 const QUEUED_MAX: usize = 4096;
@@ -32,18 +32,14 @@ pub(super) struct TableReads {
 }
 
 impl TableReads {
-    pub(super) fn start(
-        node: NodeId,
-        store: DiskStore,
-        cluster: (Vec<String>, ConnectOptions),
-    ) -> Result<Self> {
+    pub(super) fn start(node: NodeId, store: DiskStore, cluster: OwnClient) -> Result<Self> {
         let (requests, mut queue) = mpsc::channel::<(_, ReadRows)>(QUEUED_MAX);
         let ((respond, responses), (until_serving, serving)) =
             (mpsc::channel(RUNNING_MAX / 8), oneshot::channel());
 
         let _worker = Worker::start("tables", async move || {
             let _dropped = serving.await;
-            let db = worker::connect(&cluster, Limits::default()).await;
+            let db = cluster.database(Limits::default()).await;
             let (server, run) = TableServer::new(db, Box::new(store), Settings::new(node));
             let answer = stream::poll_fn(|cx| queue.poll_recv(cx)).for_each_concurrent(
                 RUNNING_MAX,

@@ -13,10 +13,10 @@
 //! ```
 //!
 //! A scrape costs the loop what one `status` costs; the text is made on this thread. With `--http-tls`
-//! connections use TLS. A request's extensions hold its `connection::Peer`.
+//! connections use TLS. A request's extensions hold its `Peer`.
 
-pub(crate) mod connection;
 mod histograms;
+pub(crate) mod listener;
 mod metrics;
 pub(crate) mod page;
 mod table;
@@ -25,20 +25,19 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
-use rustls::ServerConfig;
+use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
+use self::listener::{Acceptor, Listener, Tls};
 use self::metrics::Metrics;
-use crate::access::{Access, Revocation};
-use crate::worker::Worker;
+use crate::access::{Access, Peer, Revocation};
 
 /// Connections at a time; the next ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 64;
@@ -46,11 +45,6 @@ const CONNECTIONS_MAX: usize = 64;
 const REQUESTS_MAX: usize = 16;
 /// How long the loop is given to answer.
 const LOOP_PATIENCE: Duration = Duration::from_secs(2);
-/// The wait before another try to accept, when the system has no room for a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The TLS settings of new connections; `None` serves plain HTTP.
-pub(crate) type Tls = Option<Arc<ServerConfig>>;
 
 /// A request to the node's loop: its status.
 pub(crate) struct StatusRequest(oneshot::Sender<Value>);
@@ -62,50 +56,19 @@ impl StatusRequest {
     }
 }
 
-/// The thread that serves HTTP. Dropping it ends it and its connections.
-pub(crate) struct HttpThread {
-    address: SocketAddr,
-    tls: watch::Sender<Tls>,
-    _worker: Worker,
-}
-
-impl HttpThread {
-    /// Listens, and serves from a thread of its own. The loop takes the requests from the receiver.
-    ///
-    /// # Errors
-    /// When the address can't be listened on.
-    pub(crate) fn start(
-        listen: SocketAddr,
-        tls: Tls,
-        revocation: Revocation,
-        access: Option<&Access>,
-        page: Router,
-    ) -> Result<(Self, mpsc::Receiver<StatusRequest>)> {
-        let listener = TcpListener::bind(listen)
-            .with_context(|| format!("http_address: cannot listen on {listen}"))?;
-        listener.set_nonblocking(true)?;
-        let address = listener.local_addr()?;
-        let (requests, asked) = mpsc::channel(REQUESTS_MAX);
-        let (tls, current_tls) = watch::channel(tls);
-        let node = Arc::new(Desk { requests, metrics: Mutex::new(Metrics::default()) });
-        let routes = Access::protect(access, router(node).merge(page));
-        let accept = async || accept_with(listener, routes, current_tls, revocation).await;
-        Ok((Self { address, tls, _worker: Worker::start("http", accept)? }, asked))
-    }
-
-    /// Where it listens.
-    pub(crate) const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    pub(crate) fn has_tls(&self) -> bool {
-        self.tls.borrow().is_some()
-    }
-
-    /// Applies to new connections. Plain HTTP stays plain.
-    pub(crate) fn replace_tls(&self, tls: Arc<ServerConfig>) {
-        self.tls.send_modify(|current| *current = current.take().and(Some(tls)));
-    }
+/// Starts the listener. The node's loop takes the requests from the receiver.
+pub(crate) fn start(
+    listen: SocketAddr,
+    tls: Tls,
+    revocation: Revocation,
+    access: Option<&Access>,
+    page: Router,
+) -> Result<(Listener, mpsc::Receiver<StatusRequest>)> {
+    let (requests, asked) = mpsc::channel(REQUESTS_MAX);
+    let node = Arc::new(Desk { requests, metrics: Mutex::new(Metrics::default()) });
+    let routes = Access::protect(access, router(node).merge(page));
+    let acceptor = acceptor(routes, tls, revocation);
+    Ok((Listener::start("http", listen, acceptor, Box::pin(async {}))?, asked))
 }
 
 /// What a request gets at.
@@ -182,52 +145,15 @@ async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
 }
 
 pub async fn accept(listener: TcpListener, router: Router) {
-    accept_with(listener, router, watch::channel(None).1, Revocation::default()).await;
+    acceptor(router, None, Revocation::default()).run(listener).await;
 }
 
-async fn accept_with(
-    listener: TcpListener,
-    router: Router,
-    tls: watch::Receiver<Tls>,
-    revocation: Revocation,
-) {
-    let serve = |stream, peer| {
-        connection::serve(stream, peer, tls.borrow().clone(), revocation.clone(), router.clone())
+fn acceptor(router: Router, tls: Tls, revocation: Revocation) -> Acceptor {
+    let serve = move |socket, peer: Peer| {
+        tracing::debug!(peer = %peer.address, certificates = peer.certificates.len(), "HTTP connection");
+        api_listener::serve_router(socket, router.clone().layer(Extension(peer)))
     };
-    accept_each(listener, CONNECTIONS_MAX, serve).await;
-}
-
-/// Serves each connection in a task. Further ones wait to be accepted.
-pub(crate) async fn accept_each<F>(
-    listener: TcpListener,
-    connections_max: usize,
-    serve: impl Fn(tokio::net::TcpStream, SocketAddr) -> F,
-) where
-    F: Future<Output = std::io::Result<()>> + Send + 'static,
-{
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
-    };
-    let room = Arc::new(Semaphore::new(connections_max));
-    loop {
-        let slot = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::info!(%error, "an HTTP connection was not accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let served = serve(stream, peer);
-        tokio::spawn(async move {
-            if let Err(error) = served.await {
-                tracing::debug!(%error, "an HTTP connection ended");
-            }
-            drop(slot);
-        });
-    }
+    Acceptor::new(tls, revocation, CONNECTIONS_MAX, Box::new(serve))
 }
 
 #[cfg(test)]
@@ -249,14 +175,9 @@ mod tests {
 
     #[test]
     fn a_loop_that_hangs_or_ends_is_not_alive_and_requests_are_bounded() {
-        let (http, mut asked) = HttpThread::start(
-            ([127, 0, 0, 1], 0).into(),
-            None,
-            Revocation::default(),
-            None,
-            Router::new(),
-        )
-        .unwrap();
+        let (http, mut asked) =
+            start(([127, 0, 0, 1], 0).into(), None, Revocation::default(), None, Router::new())
+                .unwrap();
         let address = http.address();
         let askers: Vec<_> = (0..REQUESTS_MAX + 4)
             .map(|_| std::thread::spawn(move || get(address, "/livez")))

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use archive::internal::{Location, Upkeep};
 use archive::{Archiver, ErrorKind, Reader, Settings};
-use client::{Client, ConnectOptions};
+use client::Client;
 use common::NodeId;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -156,15 +156,5 @@ impl Duty {
             }
         }
         Ok(())
-    }
-}
-
-pub(super) async fn connect((addresses, options): &(Vec<String>, ConnectOptions)) -> Client {
-    loop {
-        match Client::connect(addresses.clone(), options.clone()).await {
-            Ok(client) => return client,
-            Err(error) => tracing::info!("the archiver cannot connect to its cluster: {error}"),
-        }
-        sleep(RETRY).await;
     }
 }

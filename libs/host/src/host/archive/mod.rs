@@ -14,7 +14,6 @@ use anyhow::Result;
 use archive::internal::Home;
 use archive::{Reader, Runtime, Settings};
 use backup::{S3Options, Store};
-use client::ConnectOptions;
 use common::archive::{Eviction, REQUESTS_MAX, Request, Response};
 use common::wire::ARCHIVE_PROTOCOL;
 use common::{Halt, NodeId, WallTime};
@@ -30,6 +29,7 @@ use self::reads::Reads;
 use self::state::SharedState;
 use super::{Host, HostOptions, wall};
 use crate::health::Overview;
+use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
 /// The parts of objects that the log server's reads keep in memory.
@@ -99,7 +99,7 @@ impl ArchiveThreads {
         node: NodeId,
         options: &ArchiveOptions,
         host: &HostOptions,
-        cluster: (Vec<String>, ConnectOptions),
+        cluster: OwnClient,
     ) -> Result<Self> {
         let address = host.place.as_ref().and_then(|place| Some(&*place.known(node)?.address));
         let home = identity::home(&host.directory, address)?;
@@ -125,7 +125,7 @@ impl ArchiveThreads {
         let archiver = Worker::start("archiver", async move || {
             let (options, settings, state, events) = for_archiver;
             let _dropped = serving.await;
-            let client = archiver::connect(&cluster).await;
+            let client = cluster.connect().await;
             let reader = Reader::new(options.bucket(), ARCHIVER_CACHE_BYTES);
             Duty { node, client, reader, state, wake: Notify::new() }
                 .run(settings, stopping, events)

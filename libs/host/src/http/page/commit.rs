@@ -34,7 +34,7 @@ pub(super) async fn show(
     grants: Option<Extension<Arc<Grants>>>,
     query: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Json<Value>, Failure> {
-    let (Query(selection), streams_max) = (query?, page.cluster.1.knobs.pull_streams_max as usize);
+    let (Query(selection), streams_max) = (query?, page.cluster.knobs().pull_streams_max as usize);
     Ok(Json(page.read(|client| read(client, selection, grants.map(|of| of.0), streams_max)).await?))
 }
 

@@ -25,13 +25,14 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use client::async_client::{Client, ConnectOptions};
+use client::async_client::Client;
 use common::Code;
 use serde_json::{Value, json};
-use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::exposure::Exposure;
 use crate::health::{Health, Overview, Sample};
+use crate::own_client::OwnClient;
 
 /// Requests that read from the cluster at the same time; more wait.
 const READS_MAX: usize = 4;
@@ -54,9 +55,7 @@ pub(crate) struct Snapshot {
 /// What the page's routes share.
 pub(crate) struct Page {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
-    cluster: (Vec<String>, ConnectOptions),
-    /// Connected at the first request that needs it.
-    client: OnceCell<Client>,
+    cluster: OwnClient,
     reads: Semaphore,
     exposure: Exposure,
 }
@@ -64,11 +63,10 @@ pub(crate) struct Page {
 impl Page {
     pub(crate) fn new(
         snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
-        cluster: (Vec<String>, ConnectOptions),
+        cluster: OwnClient,
         exposure: Exposure,
     ) -> Arc<Self> {
-        let (client, reads) = (OnceCell::new(), Semaphore::new(READS_MAX));
-        Arc::new(Self { snapshots, cluster, client, reads, exposure })
+        Arc::new(Self { snapshots, cluster, reads: Semaphore::new(READS_MAX), exposure })
     }
 
     pub(crate) fn routes(self: &Arc<Self>) -> Router {
@@ -108,10 +106,8 @@ impl Page {
     {
         let bounded = async {
             let _permit = self.reads.acquire().await;
-            let connect = || Client::connect(self.cluster.0.clone(), self.cluster.1.clone());
-            let client = self.client.get_or_try_init(connect).await;
-            read(client.map_err(|error| Failure::of(Code::Recovering, error.to_string()))?.clone())
-                .await
+            let client = self.cluster.try_connect().await;
+            read(client.map_err(|error| Failure::of(Code::Recovering, error.to_string()))?).await
         };
         tokio::time::timeout(READ_TIMEOUT, bounded).await.unwrap_or_else(|_| {
             let detail = format!("the cluster did not respond within {READ_TIMEOUT:?}");

@@ -113,7 +113,7 @@ async fn read_cursors(client: Client, selection: Selection) -> Result<Value, Fai
         {
             rows.push(row);
         }
-        let overdue_ms = cursor.overdue_ms(crate::host::wall());
+        let overdue_ms = cursor.overdue_ms(crate::clock::wall());
         let mut row = json!({"stream": names[&stream], "cursor": name, "overdue_ms": overdue_ms});
         let (client, through) = (client.clone(), cursor.through);
         lags.spawn(async move {

@@ -1,6 +1,10 @@
 //! The files of served tables: one LSM tree for each, in `tables/ID` of the node's directory.
 //!
 //! The trees have no journal, because the table's stream is one. A crash leaves each at a flush.
+//!
+//! This crate is for the node only, and may change in any release.
+#![forbid(unsafe_code)]
+#![doc(hidden)]
 
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +37,7 @@ const CURRENT_FILE: &str = "current";
 const TAIL_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone)]
-pub(crate) struct DiskStore {
+pub struct DiskStore {
     directory: PathBuf,
     free_bytes_min: u64,
     cache: Arc<Cache>,
@@ -56,7 +60,7 @@ struct DiskEngine {
 struct Job(Option<JoinHandle<Result<bool, Error>>>);
 
 impl DiskStore {
-    pub(crate) fn new(node_directory: &Path, reserve_bytes: u64) -> Self {
+    pub fn new(node_directory: &Path, reserve_bytes: u64) -> Self {
         Self {
             directory: node_directory.join("tables"),
             free_bytes_min: reserve_bytes.saturating_add(FREE_BYTES_MIN),

@@ -8,8 +8,8 @@ use common::message::NodeAddress;
 use common::transport::tls::{ClientTls, Identity, ServerTls};
 use sequencer::leader::Topology;
 
+use super::MemberLock;
 use crate::definition::{DefinedNode, Definition};
-use crate::member::MemberLock;
 
 /// A node's place in a cluster: of the definition that it is started with, or of the register's list of those
 /// that have joined.
@@ -62,7 +62,7 @@ impl Place {
 
     /// Where clients reach the nodes.
     #[must_use]
-    pub(super) fn addresses(&self) -> Vec<NodeAddress> {
+    pub(crate) fn addresses(&self) -> Vec<NodeAddress> {
         let address = |known: &DefinedNode| NodeAddress {
             node: known.id,
             address: known.address.clone(),
@@ -73,7 +73,7 @@ impl Place {
     }
 
     /// What the node shows, whom it trusts, and how it dials.
-    pub(super) fn tls(&self, given: Option<&ServerTls>) -> Result<(ServerTls, ClientTls)> {
+    pub(crate) fn tls(&self, given: Option<&ServerTls>) -> Result<(ServerTls, ClientTls)> {
         let defined: Option<Identity> =
             self.known(self.node).and_then(|known| known.identity.clone());
         let identity = given.map(|tls| tls.identity.clone()).or(defined).with_context(|| {

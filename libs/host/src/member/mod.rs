@@ -14,6 +14,8 @@
 //! - The directory's [`DiskId`] is durable before the cluster hears of it, so that a crash while joining
 //!   costs no second number.
 
+pub(crate) mod place;
+
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,8 +26,8 @@ use common::{Code, NodeId, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::place::Place;
 use crate::definition::DefinedNode;
-use crate::host::Place;
 use crate::small_file::{self, Stored};
 
 const FILE: &str = "member";
@@ -71,7 +73,7 @@ impl MemberLock {
     /// # Errors
     /// When another process has it, or the directory can't be written.
     pub fn take(directory: &Path) -> Result<Self> {
-        crate::host::check_format(directory)?;
+        crate::identity::check_format(directory)?;
         common::durable::create_dir_all(directory)
             .with_context(|| directory.display().to_string())?;
         let file = File::create(directory.join("member.lock"))?;

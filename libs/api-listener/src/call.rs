@@ -1,5 +1,6 @@
 //! Admits one call, reads its request and runs it.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use bytes::Bytes;
 use common::{Knobs, Refusal};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::service::Service as _;
@@ -19,25 +20,26 @@ use millrace_client::{Code, Error, Result};
 use tokio::sync::{Mutex, Semaphore, SetOnce};
 use tokio::time::{sleep, timeout};
 
-use super::budget::{Budget, Charge};
-use super::response::{self, Messages};
-use crate::access::{Access, Direction, Login};
-use crate::http::connection::Peer;
+use crate::budget::{Budget, Charge};
+use crate::http::{Served, Socket, serve_calls};
+use crate::login::{Authenticator, Direction, Login};
+use crate::response::{self, Messages};
 
 const PULLS_MAX: usize = 1024;
 /// What a call counts for beside its request, and how often the commit path copies a request.
 const CALL_BYTES: usize = 32 << 10;
 const REQUEST_COPIES: usize = 3;
 const REFLECTION_BYTES_MAX: usize = 4096;
+/// A connection is closed if it has had no permitted request by then.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call waits for the node to start, and for its principal's byte rate.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What all connections share.
-pub(super) struct Service {
-    pub(super) gateway: SetOnce<Gateway>,
-    access: Option<Access>,
+pub struct Service {
+    gateway: SetOnce<Gateway>,
     knobs: Knobs,
     reflection: TowerToHyperService<Router>,
     budget: Budget,
@@ -46,17 +48,17 @@ pub(super) struct Service {
     pulls: Arc<Semaphore>,
 }
 
-pub(super) struct Connection {
+struct Connection {
     service: Arc<Service>,
-    peer: Peer,
+    authenticator: Option<Box<dyn Authenticator>>,
     budget: Budget,
     pull_budget: Budget,
-    login: Mutex<Option<Arc<Login>>>,
+    login: Mutex<Option<Arc<dyn Login>>>,
     was_admitted: AtomicBool,
 }
 
 impl Service {
-    pub(super) fn new(access: Option<Access>, knobs: &Knobs) -> anyhow::Result<Self> {
+    pub fn new(knobs: &Knobs) -> anyhow::Result<Self> {
         let builder = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(api::DESCRIPTOR)
@@ -69,7 +71,6 @@ impl Service {
             Router::new().route_service(&path("v1"), v1).route_service(&path("v1alpha"), alpha);
         Ok(Self {
             gateway: SetOnce::new(),
-            access,
             knobs: knobs.clone(),
             reflection: TowerToHyperService::new(reflection),
             budget: Budget::default(),
@@ -77,26 +78,44 @@ impl Service {
             pulls: Semaphore::new(PULLS_MAX).into(),
         })
     }
+
+    /// Until this is called, calls wait briefly and are then refused.
+    pub fn set_gateway(&self, gateway: Gateway) {
+        assert!(self.gateway.set(gateway).is_ok(), "the gateway is set once");
+    }
+
+    /// Without an authenticator, every caller may do everything.
+    pub fn serve(
+        self: Arc<Self>,
+        socket: Box<dyn Socket>,
+        authenticator: Option<Box<dyn Authenticator>>,
+    ) -> Served {
+        let connection = Arc::new(Connection {
+            budget: self.budget.for_connection(),
+            pull_budget: self.pull_budget.for_connection(),
+            service: self,
+            authenticator,
+            login: Mutex::default(),
+            was_admitted: false.into(),
+        });
+        let shared = connection.clone();
+        let handle = move |request| {
+            let connection = shared.clone();
+            async move { Ok(connection.handle(request).await) }.boxed()
+        };
+        let mut served = serve_calls(socket, Box::new(handle));
+        Box::pin(async move {
+            match timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {
+                Ok(result) => result,
+                Err(_) if connection.was_admitted.load(Ordering::Relaxed) => served.await,
+                Err(_) => Err(io::ErrorKind::TimedOut.into()),
+            }
+        })
+    }
 }
 
 impl Connection {
-    pub(super) fn new(service: Arc<Service>, peer: Peer) -> Arc<Self> {
-        let budget = service.budget.for_connection();
-        Arc::new(Self {
-            pull_budget: service.pull_budget.for_connection(),
-            service,
-            peer,
-            budget,
-            login: Mutex::default(),
-            was_admitted: false.into(),
-        })
-    }
-
-    pub(super) fn was_admitted(&self) -> bool {
-        self.was_admitted.load(Ordering::Relaxed)
-    }
-
-    pub(super) async fn handle(&self, request: Request<Incoming>) -> Response {
+    async fn handle(&self, request: Request<Incoming>) -> Response {
         let kind = request
             .headers()
             .get(header::CONTENT_TYPE)
@@ -178,13 +197,12 @@ impl Connection {
     }
 
     /// `None` without a policy.
-    async fn log_in(&self, authorization: Option<&HeaderValue>) -> Result<Option<Arc<Login>>> {
-        let Some(access) = &self.service.access else { return Ok(None) };
+    async fn log_in(&self, authorization: Option<&HeaderValue>) -> Result<Option<Arc<dyn Login>>> {
+        let Some(authenticator) = &self.authenticator else { return Ok(None) };
         let mut last = self.login.lock().await;
         if last.as_ref().is_none_or(|login| !login.covers(authorization)) {
             *last = None;
-            *last =
-                Some(Login::new(access, &self.peer, authorization).await.map_err(refused)?.into());
+            *last = Some(authenticator.log_in(authorization).await.map_err(refused)?);
         }
         Ok(last.clone())
     }
@@ -207,16 +225,13 @@ impl Connection {
     /// Opens a pull, and holds it to the limits of the node and its principal.
     async fn pull(
         &self,
-        login: Option<Arc<Login>>,
+        login: Option<Arc<dyn Login>>,
         open: impl Future<Output = Result<Messages>>,
     ) -> Result<Messages> {
         let Service { pulls, knobs, .. } = &*self.service;
         let node_max = knobs.pulls_waiting_max.min(PULLS_MAX as u64);
-        let slots = login
-            .as_ref()
-            .map(|login| login.account.begin_pull(node_max))
-            .transpose()
-            .map_err(refused)?;
+        let slots =
+            login.as_ref().map(|login| login.begin_pull(node_max)).transpose().map_err(refused)?;
         let full = |_| {
             Error::new(Code::Overloaded, format!("the node has its limit of {PULLS_MAX} pulls"))
         };
@@ -245,9 +260,13 @@ impl Connection {
 }
 
 /// Waits until the principal is within its rate.
-async fn throttle(login: Option<&Login>, direction: Direction, longest: Duration) -> Result<()> {
+async fn throttle(
+    login: Option<&dyn Login>,
+    direction: Direction,
+    longest: Duration,
+) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
-    let pause = login.account.pause_within(direction, longest).map_err(refused)?;
+    let pause = login.pause_within(direction, longest).map_err(refused)?;
     if !pause.is_zero() {
         sleep(pause).await;
     }
@@ -255,15 +274,16 @@ async fn throttle(login: Option<&Login>, direction: Direction, longest: Duration
 }
 
 /// Spares the work for a call that [`admit`] would refuse.
-fn check_rate(login: Option<&Login>, direction: Direction) -> Result<()> {
+fn check_rate(login: Option<&dyn Login>, direction: Direction) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
-    login.account.pause_within(direction, DELAY_MAX).map(drop).map_err(refused)
+    login.pause_within(direction, DELAY_MAX).map(drop).map_err(refused)
 }
 
 /// Counts a message before it waits for the principal's rate, so that concurrent calls cannot all pass.
-async fn admit(login: Option<&Login>, direction: Direction, message: &[u8]) -> Result<()> {
+async fn admit(login: Option<&dyn Login>, direction: Direction, message: &[u8]) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
-    let pause = login.account.admit(direction, message.len() as u64, DELAY_MAX).map_err(refused)?;
+    let pause = login.pause_within(direction, DELAY_MAX).map_err(refused)?;
+    login.charge(direction, message.len() as u64);
     if !pause.is_zero() {
         let refund = Refund { login, direction, bytes: message.len() as u64 };
         sleep(pause).await;
@@ -274,20 +294,20 @@ async fn admit(login: Option<&Login>, direction: Direction, message: &[u8]) -> R
 
 /// Takes back the charge of a call that is cancelled while it waits, or its retries would never pass.
 struct Refund<'a> {
-    login: &'a Login,
+    login: &'a dyn Login,
     direction: Direction,
     bytes: u64,
 }
 
 impl Drop for Refund<'_> {
     fn drop(&mut self) {
-        self.login.account.refund(self.direction, self.bytes);
+        self.login.refund(self.direction, self.bytes);
     }
 }
 
-fn count(login: Option<&Login>, direction: Direction, message: &[u8]) {
+fn count(login: Option<&dyn Login>, direction: Direction, message: &[u8]) {
     if let Some(login) = login {
-        login.account.charge(direction, message.len() as u64);
+        login.charge(direction, message.len() as u64);
     }
 }
 

@@ -15,6 +15,8 @@
 //! incarnation from the wall clock in milliseconds, which is far above any count of starts. If peers know a
 //! higher one all the same, `rejoin` corrects it.
 
+mod adopted;
+
 use std::fs;
 use std::path::Path;
 
@@ -24,7 +26,8 @@ use common::joined::NODE_ID_MAX;
 use common::{Code, Incarnation, NodeId, Peer, Refusal};
 use logserver::format::meta::Meta;
 
-use super::adopted::Adopted;
+use self::adopted::Adopted;
+use crate::clock::{seed, wall};
 use crate::small_file::{self, Stored};
 
 const FILE: &str = "identity";
@@ -34,7 +37,7 @@ const INCARNATION_LIMIT: u64 = 1 << 62;
 
 /// Who a directory's node may be.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Claim<'a> {
+pub(crate) enum Claim<'a> {
     /// Whoever it was; this one, when it is new.
     Fresh(u64),
     /// The node of a cluster, and no other.
@@ -53,7 +56,7 @@ struct Identity {
 /// # Errors
 /// When the file can't be read or written, or can't be rebuilt; a refusal when it is another node's, or
 /// another cluster's.
-pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
+pub(crate) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
     if let Some(adopted) = Adopted::read(directory)? {
         if matches!(claim, Claim::Fresh(_)) {
             let (path, node) = (directory.display(), adopted.node);
@@ -100,7 +103,7 @@ pub(super) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
 
 /// Gives a restored directory a new node id.
 pub fn create_identity(directory: &Path) -> Result<NodeId> {
-    Ok(begin_life(directory, Claim::Fresh(super::seed()))?.node)
+    Ok(begin_life(directory, Claim::Fresh(seed()))?.node)
 }
 
 /// An epoch of this cluster serves here: from now on the directory is of use nowhere else.
@@ -142,7 +145,7 @@ pub fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
     Adopted { node, log }.write(directory)?;
     let incarnation = match Identity::read(directory)? {
         Stored::Intact(old) => old.peer.incarnation,
-        _ => Incarnation(super::wall().0 / 1000),
+        _ => Incarnation(wall().0 / 1000),
     };
     Identity { peer: Peer { node, incarnation }, cluster: None }.write(directory)
 }
@@ -158,7 +161,7 @@ pub fn id_in_log(directory: &Path, node: NodeId) -> Result<NodeId> {
 }
 
 /// Makes the next incarnation follow `used`.
-pub(super) fn continue_after(directory: &Path, used: Incarnation) -> Result<()> {
+pub(crate) fn continue_after(directory: &Path, used: Incarnation) -> Result<()> {
     // A file that was lost meanwhile is rebuilt by the next start.
     let Stored::Intact(mut identity) = Identity::read(directory)? else { return Ok(()) };
     identity.peer.incarnation = used;
@@ -180,7 +183,7 @@ fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<
         }
     };
     tracing::warn!(code = "identity_repaired", "{what}: rebuilding it for {node}");
-    let incarnation = Incarnation(super::wall().0 / 1000);
+    let incarnation = Incarnation(wall().0 / 1000);
     Ok(Identity { peer: Peer { node, incarnation }, cluster: None })
 }
 

@@ -1,0 +1,105 @@
+//! How the node's services connect to their own cluster.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::Result;
+use client::{Client, ConnectOptions};
+use common::Knobs;
+use common::message::NodeAddress;
+use common::transport::tls::ClientTls;
+use millrace_client::{Database, Limits};
+use tokio::sync::OnceCell;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A client that connects at its first use, on the runtime of that caller. Then it reconnects by itself.
+pub(crate) struct OwnClient {
+    addresses: Vec<String>,
+    options: ConnectOptions,
+    client: OnceCell<Client>,
+}
+
+impl OwnClient {
+    /// `listen` is used only if no nodes are `known`.
+    pub(crate) fn new(
+        tls: ClientTls,
+        listen: SocketAddr,
+        known: Vec<NodeAddress>,
+        knobs: &Knobs,
+    ) -> Self {
+        let addresses = Vec::from_iter(known.is_empty().then(|| reachable(listen).to_string()));
+        let defaults = ConnectOptions::new(tls.ca.clone());
+        let mut options =
+            ConnectOptions { tls, known, connect_timeout: CONNECT_TIMEOUT, ..defaults };
+        // Snapshot chunks, deletes of expired rows and lists of tables must fit the node's limits.
+        options.knobs.transaction_bytes_max = knobs.transaction_bytes_max;
+        options.knobs.key_bytes_max = knobs.key_bytes_max;
+        options.knobs.transaction_ranges_max = knobs.transaction_ranges_max;
+        options.knobs.pull_streams_max = knobs.pull_streams_max;
+        Self { addresses, options, client: OnceCell::new() }
+    }
+
+    /// The same settings, with a connection of its own.
+    pub(crate) fn another(&self) -> Self {
+        let (addresses, options) = self.settings();
+        Self { addresses, options, client: OnceCell::new() }
+    }
+
+    /// Like [`OwnClient::another`], with other knobs.
+    pub(crate) fn with_knobs(&self, knobs: Knobs) -> Self {
+        let mut other = self.another();
+        other.options.knobs = knobs;
+        other
+    }
+
+    pub(crate) const fn knobs(&self) -> &Knobs {
+        &self.options.knobs
+    }
+
+    pub(crate) fn settings(&self) -> (Vec<String>, ConnectOptions) {
+        (self.addresses.clone(), self.options.clone())
+    }
+
+    /// Makes one attempt, unless it is connected.
+    pub(crate) async fn try_connect(&self) -> Result<Client> {
+        let connect = || Client::connect(self.addresses.clone(), self.options.clone());
+        Ok(self.client.get_or_try_init(connect).await?.clone())
+    }
+
+    /// Retries until it succeeds.
+    pub(crate) async fn connect(&self) -> Client {
+        loop {
+            match self.try_connect().await {
+                Ok(client) => return client,
+                Err(error) => pause_after(error).await,
+            }
+        }
+    }
+
+    /// Retries until it succeeds.
+    pub(crate) async fn database(&self, limits: Limits) -> Database {
+        loop {
+            match Database::on_client(self.another().connect().await, limits).await {
+                Ok(database) => return database,
+                Err(error) => pause_after(error.into()).await,
+            }
+        }
+    }
+}
+
+async fn pause_after(error: anyhow::Error) {
+    tracing::info!("the node cannot connect to its cluster: {error:#}");
+    tokio::time::sleep(RETRY).await;
+}
+
+/// Replaces a wildcard address with loopback.
+fn reachable(listen: SocketAddr) -> SocketAddr {
+    let loopback = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(loopback, listen.port())
+}
