@@ -18,12 +18,20 @@ pub fn cpu_us() -> u64 {
 /// The report of this process, as `status` shows it.
 #[must_use]
 pub fn report() -> Value {
-    json!({
-        "pid": std::process::id(),
-        "cpu_us": cpu_us(),
-        "rss_bytes": rss_bytes(),
-        "threads": threads(),
-    })
+    json!(internal::usage())
+}
+
+/// For Millrace's own crates. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub fn usage() -> status::Process {
+        status::Process {
+            pid: std::process::id(),
+            cpu_us: super::cpu_us(),
+            rss_bytes: super::rss_bytes(),
+            threads: super::threads(),
+        }
+    }
 }
 
 /// The most resident memory that this process has had.
@@ -41,18 +49,18 @@ fn rss_bytes() -> Option<u64> {
 }
 
 /// CPU time and sleeps by the threads' name; those of one name together.
-fn threads() -> BTreeMap<String, Value> {
-    let mut by_name: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+fn threads() -> BTreeMap<String, status::Threads> {
+    let mut by_name: BTreeMap<String, status::Threads> = BTreeMap::new();
     let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     for task in tasks {
         // It may have ended since it was listed.
         if let Some((name, cpu_us, sleeps)) = thread(&task.path()) {
             let sum = by_name.entry(name).or_default();
-            *sum = (sum.0 + cpu_us, sum.1 + sleeps);
+            sum.cpu_us += cpu_us;
+            sum.sleeps += sleeps;
         }
     }
-    let json = |(cpu_us, sleeps)| json!({"cpu_us": cpu_us, "sleeps": sleeps});
-    by_name.into_iter().map(|(name, sums)| (name, json(sums))).collect()
+    by_name
 }
 
 fn thread(task: &Path) -> Option<(String, u64, u64)> {

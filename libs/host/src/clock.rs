@@ -1,6 +1,6 @@
-//! The system's wall clock, and the seed of a node's randomness.
+//! The system's clocks, and the seed of a node's randomness.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use common::WallTime;
 
@@ -16,4 +16,8 @@ pub fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let hasher = std::hash::RandomState::new().build_hasher();
     hasher.finish() ^ wall().0.rotate_left(32) ^ u64::from(std::process::id())
+}
+
+pub(crate) fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

@@ -70,7 +70,7 @@ pub struct Bound(Socket);
 
 /// The thread. Dropping it closes all connections.
 pub struct Listener {
-    status: watch::Receiver<Status>,
+    status: watch::Receiver<status::Kafka>,
     credentials: watch::Sender<Credentials>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -84,19 +84,16 @@ struct Credentials {
 
 /// The `kafka` object of a node's status.
 #[derive(Clone, Debug, Default, Serialize)]
+#[serde(transparent)]
 pub struct Status {
-    connections: usize,
-    brokers: usize,
-    state_bytes: usize,
-    groups: Vec<GroupStatus>,
-    last_error: Option<String>,
+    kafka: status::Kafka,
 }
 
-#[derive(Clone, Debug, Serialize)]
-struct GroupStatus {
-    group: String,
-    members: usize,
-    lag: u64,
+#[doc(hidden)]
+impl From<Status> for status::Kafka {
+    fn from(status: Status) -> Self {
+        status.kafka
+    }
 }
 
 /// What all connections use.
@@ -158,7 +155,7 @@ impl Listener {
             TcpListener::from_std(socket.into())?
         };
         let ((stop, stopped), (report, status)) =
-            (oneshot::channel(), watch::channel(Status::default()));
+            (oneshot::channel(), watch::channel(status::Kafka::default()));
         let (tls, users) = (options.tls.clone(), options.users.clone().map(Arc::new));
         let (credentials, current) = watch::channel(Credentials { tls, users });
         let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
@@ -184,7 +181,7 @@ impl Listener {
     /// Refreshed every two seconds.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.status.borrow().clone()
+        Status { kafka: self.status.borrow().clone() }
     }
 }
 
@@ -203,7 +200,7 @@ async fn run(
     credentials: watch::Receiver<Credentials>,
     policy: Option<Arc<dyn Policy>>,
     admission: Option<Arc<dyn Admission>>,
-    report: watch::Sender<Status>,
+    report: watch::Sender<status::Kafka>,
 ) {
     let client = loop {
         let (addresses, connect) = options.cluster.clone();
@@ -247,17 +244,21 @@ async fn accept(listener: &TcpListener, server: &Rc<Server>) {
     }
 }
 
-async fn publish_status(server: &Server, report: &watch::Sender<Status>) {
+async fn publish_status(server: &Server, report: &watch::Sender<status::Kafka>) {
     loop {
         let groups = server.gateway.coordinated_groups().await;
         let last_error = groups.as_ref().err().map(ToString::to_string);
         let groups = groups.into_iter().flatten();
         let mut groups: Vec<_> = groups
-            .map(|of| GroupStatus { lag: of.lag(), members: of.members, group: of.group })
+            .map(|group| status::Group {
+                lag: group.lag(),
+                members: group.members,
+                group: group.group,
+            })
             .collect();
         groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
         groups.truncate(GROUPS_REPORTED_MAX);
-        report.send_replace(Status {
+        report.send_replace(status::Kafka {
             connections: server.options.connections_max - server.connections.available_permits(),
             brokers: server.gateway.broker_count(),
             state_bytes: server.gateway.state_bytes(),

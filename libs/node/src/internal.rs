@@ -12,6 +12,7 @@ use common::{
     Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, Note, Peer, Prng, Time, WallTime,
 };
 
+pub use crate::report::status;
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
 
 /// Handles one input, and the messages between local roles that follow from it.

@@ -28,9 +28,9 @@ pub mod internal;
 mod proxy_jobs;
 mod readiness;
 mod released;
+mod report;
 mod routing;
 mod stalls;
-mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -11,7 +11,6 @@ use core::time::Duration;
 use common::message::{Status, StatusReply};
 use common::wire::Envelope;
 use common::{Epoch, Knobs, RequestId, Role, Time, Version};
-use serde_json::Value;
 
 use crate::Node;
 
@@ -82,12 +81,11 @@ impl Readiness {
 
     /// Takes another node's response to a poll. Progress of a different epoch does not count.
     pub fn handle_reply(&mut self, now: Time, reply: &StatusReply) {
-        let Ok(status) = serde_json::from_str::<Value>(&reply.json) else { return };
-        let (epoch, log) = (self.progress.0, &status["log"]);
-        if let Some(committed) = log["known_committed"].as_u64().filter(|_| log["epoch"] == epoch.0)
-        {
+        let Ok(status::Status { log, .. }) = status::Status::parse(&reply.json) else { return };
+        let epoch = self.progress.0;
+        if log.epoch == epoch.0 {
             self.awaits_reply = false;
-            self.advance(now, epoch, Version(committed));
+            self.advance(now, epoch, Version(log.known_committed));
         }
     }
 

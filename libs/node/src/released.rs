@@ -8,8 +8,9 @@ use common::joined::JoinedNodes;
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
 use common::{Endpoint, Halt, IdScope, Knobs, Mark, Note, Peer, Prng, Time, WallTime};
+use serde_json::Value;
 
-use crate::internal::{Action, Context, Input, step};
+use crate::internal::{Action, Context, Input, status, step};
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
 
 /// An input of a node.
@@ -143,6 +144,16 @@ impl Node {
         response: Response,
     ) {
         self.adapt(s, Input::Archive(id, response));
+    }
+
+    /// The node's status, for people and scripts. `serving` only means that an epoch was published. The shell
+    /// combines it with [`Readiness`](crate::Readiness).
+    #[must_use]
+    pub fn status_json(&self, now: Time) -> Value {
+        const KEYS: &str = "schema node incarnation up_ms epoch serving roles plan recovery sequencer \
+            proxies resolvers log connectivity replica_shortage";
+        let mut all = status(self, now).to_json();
+        KEYS.split(' ').map(|key| (key, all[key].take())).collect()
     }
 
     fn adapt(&mut self, s: &mut Surroundings<'_>, input: Input) {

@@ -3,11 +3,12 @@
 use anyhow::Result;
 use clap::Args;
 use serde_json::Value;
+use status::{Cluster, Health, Log, Register, Status};
 
 use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::Output;
-use super::text::{duration, phase, plain, words};
+use super::text::{duration_ms, escaped, phase, spaced};
 
 /// Shows the cluster's health, and the state of one node.
 #[derive(Args, Debug)]
@@ -24,80 +25,71 @@ pub(crate) struct StatusArgs {
 pub(crate) fn run(args: &StatusArgs, output: Output) -> Result<Exit> {
     block_on(async {
         let client = args.connect.open_named().await?;
-        let report: Value = serde_json::from_str(&client.status().await?)?;
-        output.print(&report, || status_text(&report))?;
+        let json = client.status().await?;
+        // JSON is passed on with the keys of the node's release.
+        let text =
+            if output.is_json() { String::new() } else { status_text(&Status::parse(&json)?) };
+        output.print(&json.parse::<Value>()?, || text)?;
         Ok(Exit::Done)
     })
 }
 
-fn status_text(report: &Value) -> String {
-    let mut lines = health_lines(&report["health"]);
-    let (recovery, log) = (&report["recovery"], &report["log"]);
-    let roles = Vec::from_iter(report["roles"].as_array().into_iter().flatten().map(words));
+fn status_text(status: &Status) -> String {
+    let Status { counters, log, .. } = status;
+    let mut lines = health_lines(status.health.as_ref());
+    let roles = Vec::from_iter(status.roles.iter().map(|role| spaced(role)));
+    let epoch = status.epoch.map_or("unknown".to_owned(), |epoch| epoch.to_string());
     lines.extend([
         format!(
             "node      {}, up {}, start number {}",
-            plain(&report["node"]),
-            duration(&report["up_ms"]),
-            plain(&report["incarnation"])
+            escaped(&status.node),
+            duration_ms(status.up_ms),
+            status.incarnation
         ),
-        format!("epoch     {}, serving: {}", plain(&report["epoch"]), plain(&report["serving"])),
-        match &recovery["phase"] {
-            Value::Null => "recovery  this node is no leader candidate".to_owned(),
-            name => format!(
+        format!("epoch     {epoch}, serving: {}", status.serving),
+        match &status.recovery {
+            None => "recovery  this node is no leader candidate".to_owned(),
+            Some(state) => format!(
                 "recovery  {}",
-                phase(name, &recovery["since_ms"], &recovery["cause"], &recovery["waiting_for"])
+                phase(&state.phase, state.since_ms, &state.cause, &state.waiting_for)
             ),
         },
         format!(
             "roles     {}; leader: {}",
             if roles.is_empty() { "none".to_owned() } else { roles.join(", ") },
-            plain(&report["plan"]["leader"])
+            escaped(status.plan.as_ref().map_or("unknown", |plan| &plan.leader))
         ),
     ]);
-    lines.extend(cluster_lines(&report["cluster"]));
-    lines.push(register_line(&report["register"]));
+    lines.extend(status.cluster.iter().flat_map(cluster_lines));
+    lines.push(register_line(status.register.as_ref()));
     lines.extend(log_lines(log));
-    let overdue = report["retention"]["overdue"].as_array().into_iter().flatten();
-    lines.extend(overdue.map(|cursor| {
-        let (name, stream) = (plain(&cursor["cursor"]), plain(&cursor["stream"]));
-        format!("overdue   cursor {name} of s{stream} holds its stream's data")
-    }));
-    lines.extend(report["disk"]["engine"].as_str().map(disk_line));
-    let count = |key: &str| plain(&report["counters"][key]);
+    for overdue in status.retention.iter().flat_map(|retention| &retention.overdue) {
+        let name = escaped(&overdue.cursor);
+        lines.push(format!(
+            "overdue   cursor {name} of s{} holds its stream's data",
+            overdue.stream
+        ));
+    }
+    lines.push(disk_line(&status.disk.engine));
     lines.push(format!(
         "requests  {} commits, {} conflicts, {} refusals, {} pull responses",
-        count("commits"),
-        count("conflicts"),
-        count("refusals"),
-        count("pulls_delivered")
+        counters.commits, counters.conflicts, counters.refusals, counters.pulls_delivered
     ));
-    let waits = log["waiting_for"].as_array().into_iter().flatten();
-    lines.extend(waits.map(|what| format!("waits for {}", plain(what))));
+    lines.extend(log.waiting_for.iter().map(|what| format!("waits for {}", escaped(what))));
     lines.join("\n")
 }
 
-fn log_lines(log: &Value) -> Vec<String> {
-    if log.is_null() {
-        return Vec::new();
-    }
-    let field = |key: &str| words(&log[key]);
+fn log_lines(log: &Log) -> Vec<String> {
+    let Log { durable, known_committed, segments, blocks, spares, .. } = log;
     let mut lines = vec![
         format!(
-            "log       {}, {}; durable through v{}, committed through v{}",
-            field("standing"),
-            field("state"),
-            field("durable"),
-            field("known_committed")
+            "log       {}, {}; durable through v{durable}, committed through v{known_committed}",
+            spaced(&log.standing),
+            spaced(&log.state)
         ),
-        format!(
-            "segments  {} with {} blocks, and {} preallocated",
-            field("segments"),
-            field("blocks"),
-            field("spares")
-        ),
+        format!("segments  {segments} with {blocks} blocks, and {spares} preallocated"),
     ];
-    if let Some(damaged @ 1..) = log["damage"]["damaged"].as_u64() {
+    if let damaged @ 1.. = log.damage.damaged {
         lines.push(format!("damage    {damaged} blocks can't be read: see log.damage of -o json"));
     }
     lines
@@ -117,60 +109,56 @@ fn disk_line(engine: &str) -> String {
 }
 
 /// The verdict, the failures that the cluster tolerates, and each problem with its remedy.
-fn health_lines(health: &Value) -> Vec<String> {
-    let Some(verdict) = health["verdict"].as_str() else {
+fn health_lines(health: Option<&Health>) -> Vec<String> {
+    let Some(Health { verdict, summary, tolerates, problems, .. }) = health else {
         return vec!["verdict   unknown: this node's release reports none".to_owned()];
     };
-    let tolerates = &health["tolerates"];
     let mut lines = vec![
-        format!("verdict   {}: {}", verdict.to_uppercase(), plain(&health["summary"])),
+        format!("verdict   {}: {}", verdict.name().to_uppercase(), escaped(summary)),
         format!(
             "may fail  log servers: {}, leader candidates: {}, register: {}",
-            tolerates["log_servers"],
-            tolerates["leader_candidates"],
-            if tolerates["register"] == 0 { "no" } else { "yes" }
+            tolerates.log_servers,
+            tolerates.leader_candidates,
+            if tolerates.register == 0 { "no" } else { "yes" }
         ),
     ];
-    for problem in health["problems"].as_array().into_iter().flatten() {
-        lines.push(format!("{:<9} {}", plain(&problem["level"]), plain(&problem["what"])));
-        lines.push(format!("          {}", plain(&problem["action"])));
+    for problem in problems {
+        let level = format!("{:?}", problem.level).to_lowercase();
+        lines.push(format!("{level:<9} {}", escaped(&problem.what)));
+        lines.push(format!("          {}", escaped(&problem.action)));
     }
     lines.push(String::new());
     lines
 }
 
-fn cluster_lines(cluster: &Value) -> Vec<String> {
-    let Some(name) = cluster["name"].as_str() else { return Vec::new() };
-    let mut lines =
-        vec![format!("cluster   {name}, configuration checksum {}", plain(&cluster["definition"]))];
-    for link in cluster["nodes"].as_array().into_iter().flatten() {
-        let text = |key: &str| link[key].as_str().unwrap_or_default().to_owned();
+fn cluster_lines(cluster: &Cluster) -> Vec<String> {
+    let checksum = escaped(cluster.definition.as_deref().unwrap_or("unknown"));
+    let mut lines = vec![format!("cluster   {}, configuration checksum {checksum}", cluster.name)];
+    for link in &cluster.nodes {
         let mut line = format!(
             "link      {} {}, {} for {}, {} breaks",
-            text("node"),
-            text("address"),
-            text("state"),
-            duration(&link["since_ms"]),
-            link["breaks"]
+            link.node,
+            link.address,
+            link.state,
+            duration_ms(link.since_ms),
+            link.breaks
         );
-        let error = &link["last_error"];
-        if let (Some(code), Some(what)) = (error["code"].as_str(), error["what"].as_str()) {
-            line += &format!(": {code}: {what}");
+        if let Some(error) = &link.last_error {
+            line += &format!(": {}: {}", error.code, error.what);
         }
         lines.push(line);
     }
     lines
 }
 
-fn register_line(register: &Value) -> String {
-    let state = match &register["since_ms"] {
-        Value::Null => "not used by this node so far".to_owned(),
-        since_ms => format!("{} for {}", words(&register["state"]), duration(since_ms)),
+fn register_line(register: Option<&Register>) -> String {
+    let at = escaped(register.map_or("unknown", |register| &register.at));
+    let Some(Register { state, since_ms: Some(since_ms), last_error, .. }) = register else {
+        return format!("register  {at}, not used by this node so far");
     };
-    let mut line = format!("register  {}, {state}", plain(&register["at"]));
-    let error = &register["last_error"];
-    if register["state"] == "unreachable" {
-        line += &format!(": {}: {}", plain(&error["code"]), plain(&error["what"]));
+    let mut line = format!("register  {at}, {} for {}", spaced(state), duration_ms(*since_ms));
+    if let Some(error) = last_error.as_ref().filter(|_| state == "unreachable") {
+        line += &format!(": {}: {}", escaped(&error.code), escaped(&error.what));
     }
     line
 }

@@ -11,6 +11,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("common", &[]),
     // The verifier shares no code with the resolver, not even through `common`.
     ("audit", &[]),
+    ("status", &[]),
     ("sequencer", &["common"]),
     ("resolver", &["common"]),
     ("logserver", &["common"]),
@@ -28,8 +29,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("archive", &["common", "client"]),
     ("backup", &["common", "client", "archive"]),
     ("kafka", &["common", "client"]),
-    ("kafka-listener", &["common", "client", "kafka"]),
-    ("node", &["common", "sequencer", "resolver", "logserver", "proxy"]),
+    ("kafka-listener", &["common", "client", "kafka", "status"]),
+    ("node", &["common", "sequencer", "resolver", "logserver", "proxy", "status"]),
     (
         "sim",
         &[
@@ -47,7 +48,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "tables",
         ],
     ),
-    ("cli-support", &["common", "client"]),
+    ("cli-support", &["common", "client", "status"]),
     ("millrace-examples", &["millrace-client"]),
     ("bench", &["common", "client", "cli-support", "resolver", "millrace-client"]),
     (
@@ -70,6 +71,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "api-listener",
             "table-store",
             "tables",
+            "status",
         ],
     ),
     ("millrace-recover", &["common", "logserver", "cli-support", "millrace-host"]),
@@ -93,6 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "millrace-client",
             "millrace-host",
             "millrace-recover",
+            "status",
         ],
     ),
 ];

@@ -33,7 +33,6 @@ use common::transport::tls::ServerTls;
 use common::{Code, Refusal};
 use kafka_listener::Users;
 use rustls::pki_types::CertificateDer;
-use serde_json::{Value, json};
 
 pub(crate) use self::api::ApiAuthenticator;
 use self::denials::Denials;
@@ -154,16 +153,16 @@ impl Access {
     }
 
     /// The `permissions` object of the node's status.
-    pub(crate) fn report(&self) -> Value {
+    pub(crate) fn report(&self) -> status::Permissions {
         let denied = self.0.denials.lock().unwrap_or_else(PoisonError::into_inner).total();
         let usage = self.report_usage();
         let policy = &self.read().policy;
-        json!({
-            "policy": format!("{:08x}", policy.checksum()),
-            "principals": policy.principal_count(),
-            "denied": denied,
-            "usage": usage,
-        })
+        status::Permissions {
+            policy: format!("{:08x}", policy.checksum()),
+            principals: policy.principal_count(),
+            denied,
+            usage,
+        }
     }
 
     fn users(&self) -> Option<Arc<Users>> {

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::{Code, Refusal};
-use serde_json::{Value, json};
 
 use super::limits::{Bucket, Direction, Limits};
 use super::{Access, Principal};
@@ -65,21 +64,21 @@ impl Access {
     }
 
     /// `permissions.usage` of the node's status.
-    pub(super) fn report_usage(&self) -> Value {
+    pub(super) fn report_usage(&self) -> Vec<status::Usage> {
         let all = lock(&self.0.accounts.by_principal);
         let listed =
             all.iter().filter(|(of, _)| **of != Principal::Node && self.grants(of).is_listed);
         let entries = listed.take(REPORTED_MAX).map(|(principal, usage)| {
             let usage = lock(usage);
-            json!({
-                "principal": principal.name(),
-                "connections": usage.connections.count(),
-                "pulls_waiting": usage.pulls.count(),
-                "written_bytes": usage.buckets[Direction::Write as usize].total_bytes,
-                "read_bytes": usage.buckets[Direction::Read as usize].total_bytes,
-                "throttled": usage.throttled,
-                "refused": usage.refused,
-            })
+            status::Usage {
+                principal: principal.name().to_owned(),
+                connections: usage.connections.count(),
+                pulls_waiting: usage.pulls.count(),
+                written_bytes: usage.buckets[Direction::Write as usize].total_bytes,
+                read_bytes: usage.buckets[Direction::Read as usize].total_bytes,
+                throttled: usage.throttled,
+                refused: usage.refused,
+            }
         });
         entries.collect()
     }

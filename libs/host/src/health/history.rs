@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use node::LATENCY_BOUNDS_US;
 use serde::Serialize;
+use status::Status;
 
 use super::Overview;
-use super::summary::Summary;
 
 /// Five minutes, at one sample per second.
 const SAMPLES_MAX: usize = 300;
@@ -80,7 +80,7 @@ struct Meter {
 }
 
 impl Meter {
-    fn read(node: &Summary, before: Option<Self>) -> Self {
+    fn read(node: &Status, before: Option<Self>) -> Self {
         let (counts, mut rates) = (Counts::of(node), Counts::default());
         if let Some(before) = before.filter(|before| before.incarnation == node.incarnation) {
             let interval_ms = node.up_ms.saturating_sub(before.up_ms);
@@ -110,7 +110,7 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(node: &Summary) -> Self {
+    fn of(node: &Status) -> Self {
         let mut counts = Self { conflicts: node.counters.conflicts as f64, ..Self::default() };
         for proxy in &node.proxies {
             counts.commits += proxy.committed.transactions as f64;

@@ -1,9 +1,9 @@
 //! The cluster's health as one node sees it: the verdict, events for the log, and recent throughput.
 //!
 //! ```text
-//!  own status ------> Summary --.                .--> Health   status, metrics, page
+//!  own status ------------------.                .--> Health   status, metrics, page
 //!                                +--> Overview --+--> Events   the log
-//!  linked nodes ----> Summary --'                '--> History  the page's plots
+//!  linked nodes ----> summary --'                '--> History  the page's plots
 //! ```
 //!
 //! Nothing here reads a clock or does I/O; `host::monitor` does that.
@@ -11,89 +11,35 @@
 mod events;
 mod history;
 mod problems;
-pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Serialize;
-
 pub(crate) use self::events::Events;
 pub(crate) use self::history::{History, Sample};
-use self::problems::{Level, Problem};
-use self::summary::{Leadership, Link, Members, Plan, Summary};
+use status::{
+    Health, Leadership, Level, Link, Members, NodeHealth, Plan, Problem, Status, Tolerance, Verdict,
+};
 
-/// The `health` object of the status.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Health {
-    verdict: Verdict,
-    summary: String,
-    tolerates: Tolerance,
-    problems: Vec<Problem>,
-    nodes: Vec<NodeHealth>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
-    #[default]
-    Healthy,
-    Degraded,
-    ReadOnly,
-    Unavailable,
-}
-
-impl Verdict {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Healthy, Self::Degraded, Self::ReadOnly, Self::Unavailable];
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::ReadOnly => "read_only",
-            Self::Unavailable => "unavailable",
-        }
-    }
-}
-
-/// How many more failures of each kind leave the cluster serving.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-struct Tolerance {
-    /// Of any nodes, in the worst case.
-    nodes: usize,
-    log_servers: usize,
-    leader_candidates: usize,
-    /// 1 if the register is up and apart from the nodes: a serving epoch does not need it.
-    register: usize,
-}
-
-#[derive(Clone, Debug, Serialize)]
-struct NodeHealth {
-    node: String,
-    address: Option<String>,
-    label: Option<String>,
-    up: bool,
-    drained: bool,
-    absent: bool,
-    roles: Vec<String>,
-    /// Null until the node has sent a summary.
-    candidate: Option<bool>,
-    up_ms: Option<u64>,
-}
+/// The Kafka groups in one summary: those with the highest lag.
+const GROUPS_MAX: usize = 100;
 
 /// The summaries of this node and of those that it is linked to.
 #[derive(Clone, Debug)]
 pub(crate) struct Overview {
-    pub(crate) own: Arc<Summary>,
-    peers: Vec<Arc<Summary>>,
+    pub(crate) own: Arc<Status>,
+    peers: Vec<Arc<Status>>,
 }
 
 impl Overview {
     /// Ignores what was heard from a node that has since gone down or restarted.
-    pub(crate) fn new(own: Summary, heard: &BTreeMap<String, Arc<Summary>>) -> Self {
+    pub(crate) fn new(mut own: Status, heard: &BTreeMap<String, Arc<Status>>) -> Self {
+        if let Some(kafka) = &mut own.kafka {
+            kafka.groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
+            kafka.groups.truncate(GROUPS_MAX);
+        }
         let current = |link: &Link| {
             let peer = heard.get(&link.node)?;
             (link.is_up() && link.incarnation == Some(peer.incarnation)).then(|| Arc::clone(peer))
@@ -124,7 +70,7 @@ impl Overview {
     }
 
     /// This node first.
-    pub(crate) fn live(&self) -> impl Iterator<Item = &Summary> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = &Status> {
         std::iter::once(&self.own).chain(&self.peers).map(Arc::as_ref)
     }
 
@@ -172,7 +118,7 @@ impl Overview {
     }
 
     /// The node that leads the newest epoch or recovery.
-    fn leader(&self) -> Option<(&Summary, &Leadership)> {
+    fn leader(&self) -> Option<(&Status, &Leadership)> {
         let all = self.live().filter_map(|node| Some((node, node.recovery.as_ref()?)));
         all.filter(|(_, state)| state.is_leading()).max_by_key(|(_, state)| state.epoch)
     }
@@ -188,7 +134,7 @@ impl Overview {
     }
 
     /// The live nodes that may lead.
-    fn candidates(&self) -> impl Iterator<Item = &Summary> {
+    fn candidates(&self) -> impl Iterator<Item = &Status> {
         self.live().filter(|node| node.recovery.is_some() && !self.is_removed(&node.node))
     }
 
@@ -214,6 +160,6 @@ impl Overview {
     }
 }
 
-fn reaches_register(node: &Summary) -> bool {
+fn reaches_register(node: &Status) -> bool {
     node.register.as_ref().is_some_and(|register| register.state != "unreachable")
 }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use status::{LastError, Level, Problem, Status};
 
-use super::summary::{LastError, Summary};
 use super::{Overview, reaches_register};
 
 /// The problem that makes a serving cluster read-only.
@@ -18,25 +17,6 @@ const ARCHIVE_START_MS: u64 = 10_000;
 /// A certificate is a problem from this long before it expires.
 const CERTIFICATE_WARNING_SECONDS: i64 = 14 * DAY_SECONDS;
 const DAY_SECONDS: i64 = 86_400;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Level {
-    /// Commits fail or wait.
-    Critical,
-    /// Redundancy is reduced, or an outage lies ahead.
-    Warning,
-    /// Does not affect the verdict.
-    Notice,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Problem {
-    pub(super) level: Level,
-    pub(super) code: &'static str,
-    pub(super) what: String,
-    action: String,
-}
 
 /// The most severe first; within a level, causes come before their effects.
 pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
@@ -195,7 +175,7 @@ impl Problems<'_> {
         }
     }
 
-    fn check_node(&mut self, summary: &Summary) {
+    fn check_node(&mut self, summary: &Status) {
         let node = &summary.node;
         if summary.log.state == "full" {
             let action = "Trim streams, free disk space or raise --quota-bytes.";
@@ -239,7 +219,7 @@ impl Problems<'_> {
     fn check_archive(&mut self) {
         let is_used =
             self.cluster.live().any(|of| of.archive.enabled || of.archive.evicted_bytes > 0);
-        for Summary { node, archive, .. } in self.cluster.live() {
+        for Status { node, archive, .. } in self.cluster.live() {
             if let Some(error) = &archive.error {
                 let action = "Follow the message, or restore the access to the bucket. Meanwhile the disks \
                     fill up, and reads of evicted records may wait or fail.";
@@ -259,7 +239,7 @@ impl Problems<'_> {
                 or trim those records. `millrace backup verify` lists all such objects.";
             self.add(Level::Warning, "archive_damaged", damage, action);
         }
-        let settled = |node: &&Summary| {
+        let settled = |node: &&Status| {
             node.archive.enabled && node.archive.error.is_none() && node.up_ms > ARCHIVE_START_MS
         };
         if let Some(first) =
@@ -280,7 +260,7 @@ impl Problems<'_> {
             self.add(Level::Warning, "archive_held", what, action);
         }
         let lagging = self.cluster.live().filter(|of| of.archive.is_lagging);
-        if let Some(Summary { node, archive, .. }) = lagging.max_by_key(|of| of.archive.lag_ms) {
+        if let Some(Status { node, archive, .. }) = lagging.max_by_key(|of| of.archive.lag_ms) {
             let what =
                 format!("the archive is {} s behind, as {node} sees it", archive.lag_ms / 1000);
             let action =
@@ -375,7 +355,7 @@ impl Problems<'_> {
     }
 
     fn add(&mut self, level: Level, code: &'static str, what: String, action: &str) {
-        self.all.push(Problem { level, code, what, action: action.to_owned() });
+        self.all.push(Problem { level, code: code.to_owned(), what, action: action.to_owned() });
     }
 }
 

@@ -24,9 +24,9 @@ fn three_nodes() -> Vec<Value> {
 
 /// As n2 sees them. Its links are to n1 and n3, in that order.
 fn overview(nodes: &[Value]) -> Overview {
-    let summaries = nodes.iter().map(|status| Summary::of(status).unwrap());
+    let summaries = nodes.iter().map(|status| Status::parse(&status.to_string()).unwrap());
     let heard = summaries.map(|summary| (summary.node.clone(), Arc::new(summary))).collect();
-    Overview::new(Summary::of(&nodes[1]).unwrap(), &heard)
+    Overview::new(Status::parse(&nodes[1].to_string()).unwrap(), &heard)
 }
 
 /// The verdict, the tolerated failures of any node and the codes of the problems.
@@ -34,7 +34,7 @@ fn judged(change: impl FnOnce(&mut [Value])) -> (Verdict, usize, Vec<&'static st
     let mut nodes = three_nodes();
     change(&mut nodes);
     let health = overview(&nodes).health();
-    let codes = health.problems.iter().map(|problem| problem.code).collect();
+    let codes = health.problems.into_iter().map(|problem| &*problem.code.leak()).collect();
     (health.verdict, health.tolerates.nodes, codes)
 }
 

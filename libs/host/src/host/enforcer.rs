@@ -26,7 +26,6 @@ use client::Enforced;
 use client::async_client::{Client, Tidied};
 use common::retention::{Expiry, Retention};
 use common::{NodeId, StreamId, Version};
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::ages::AgesFile;
@@ -34,6 +33,7 @@ use super::audit::AuditRetention;
 use super::groups::Groups;
 use super::purge::Purge;
 use super::tables;
+use crate::clock::elapsed_ms;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
@@ -68,17 +68,8 @@ pub(super) struct EnforcerThread {
 /// What the last pass found.
 #[derive(Debug, Default)]
 struct Report {
-    passes: u64,
-    /// Whether this node is the one that enforces.
-    enforces: bool,
-    streams: u64,
-    cursors: u64,
-    overdue_count: u64,
-    overdue: Vec<Value>,
-    dropped: u64,
-    audit_differs: bool,
+    found: status::Retention,
     last_pass: Option<Instant>,
-    last_error: Option<String>,
 }
 
 impl EnforcerThread {
@@ -91,21 +82,9 @@ impl EnforcerThread {
     }
 
     /// For the status.
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report(&self) -> status::Retention {
         let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
-        let since_ms = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        json!({
-            "enforces": report.enforces,
-            "passes": report.passes,
-            "last_pass_ms": report.last_pass.map(since_ms),
-            "streams": report.streams,
-            "cursors": report.cursors,
-            "cursors_dropped": report.dropped,
-            "overdue_cursors": report.overdue_count,
-            "overdue": report.overdue,
-            "audit_differs": report.audit_differs,
-            "last_error": report.last_error,
-        })
+        status::Retention { last_pass_ms: report.last_pass.map(elapsed_ms), ..report.found.clone() }
     }
 }
 
@@ -164,7 +143,7 @@ async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
         if let Some(error) = &error {
             tracing::debug!("retention is not enforced: {error}");
         }
-        with(report, |report| report.last_error = error);
+        with(report, |report| report.found.last_error = error);
         tokio::time::sleep(wait).await;
     }
 }
@@ -186,17 +165,19 @@ async fn pass(
     done.duty.send_replace(enforces.then(|| done.ages.ages()));
     let (cursors, overdue) = overdue(&all);
     with(report, |report| {
-        report.enforces = enforces;
-        report.streams = all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
+        report.found.enforces = enforces;
+        report.found.streams =
+            all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
         let count = overdue.len() as u64;
-        if count > report.overdue_count {
+        if count > report.found.overdue_cursors {
             tracing::warn!(
                 code = "cursors_overdue",
                 "{count} cursors with expired leases are retaining data"
             );
         }
-        (report.cursors, report.overdue_count) = (cursors, count);
-        report.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
+        report.found.cursors = cursors;
+        report.found.overdue_cursors = count;
+        report.found.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
     });
     let mut failed = None;
     if enforces {
@@ -221,12 +202,12 @@ async fn pass(
     }
     failed =
         failed.or(done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err());
-    with(report, |report| report.audit_differs = done.audit.differs());
+    with(report, |report| report.found.audit_differs = done.audit.differs());
     if let Some(error) = failed {
         return Err(error);
     }
     with(report, |report| {
-        report.passes += 1;
+        report.found.passes += 1;
         report.last_pass = Some(Instant::now());
     });
     Ok(())
@@ -262,7 +243,7 @@ async fn enforce(
                 for name in &dropped {
                     tracing::warn!(%stream, cursor = name, "cursor dropped: its lease expired");
                 }
-                with(report, |report| report.dropped += dropped.len() as u64);
+                with(report, |report| report.found.cursors_dropped += dropped.len() as u64);
                 done.carried_out.insert(stream, floor);
             }
             Err(error) => result = Err(error).with_context(|| format!("{stream}")),
@@ -281,7 +262,7 @@ async fn tidy(client: &Client) -> Result<()> {
 }
 
 /// How many cursors there are, and those that hold their data although their lease is over.
-fn overdue(all: &[(StreamId, Retention)]) -> (u64, Vec<Value>) {
+fn overdue(all: &[(StreamId, Retention)]) -> (u64, Vec<status::OverdueCursor>) {
     let now = super::wall();
     let (mut count, mut overdue) = (0, Vec::new());
     for (stream, retention) in all {
@@ -289,12 +270,12 @@ fn overdue(all: &[(StreamId, Retention)]) -> (u64, Vec<Value>) {
         for (name, cursor) in &retention.cursors {
             let Some(overdue_ms) = cursor.overdue_ms(now) else { continue };
             if cursor.expiry == Expiry::Hold {
-                overdue.push(json!({
-                    "stream": stream.0,
-                    "cursor": name,
-                    "through": cursor.through.0,
-                    "overdue_ms": overdue_ms,
-                }));
+                overdue.push(status::OverdueCursor {
+                    stream: stream.0,
+                    cursor: name.clone(),
+                    through: cursor.through.0,
+                    overdue_ms,
+                });
             }
         }
     }

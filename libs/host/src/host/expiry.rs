@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use common::transport::tls::{self, ServerTls};
-use serde_json::{Value, json};
 use x509_cert::der::DateTime;
 
 use crate::register::RegisterTls;
@@ -44,14 +43,12 @@ impl Expiries {
     }
 
     /// The `certificates` array of the status.
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report(&self) -> Vec<status::Certificate> {
         let now = SystemTime::now();
-        let entry = |expiry: &Expiry| {
-            json!({
-                "name": expiry.name,
-                "not_after": expiry.not_after.to_string(),
-                "expires_in_seconds": expiry.seconds_left(now),
-            })
+        let entry = |expiry: &Expiry| status::Certificate {
+            name: expiry.name.to_owned(),
+            not_after: expiry.not_after.to_string(),
+            expires_in_seconds: expiry.seconds_left(now),
         };
         self.node.iter().chain(&self.register).map(entry).collect()
     }

@@ -33,9 +33,9 @@ use common::transport::{CloseCode, CloseReason, ConnectError, ConnectFailure};
 use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN, negotiate};
 use common::{Backoff, Code, Incarnation, Knobs, NodeId, Peer, Prng, Refusal};
 use rustls::pki_types::CertificateDer;
-use serde_json::{Value, json};
 
 use super::Place;
+use crate::clock::elapsed_ms;
 use crate::definition::DefinedNode;
 
 /// Waiting between dials, ms, at most: a node that starts again is found this soon.
@@ -424,17 +424,17 @@ impl Mesh {
     }
 
     /// For `status`.
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report(&self) -> status::Cluster {
         let me = self.place.known(self.me.node);
-        let nodes: Vec<Value> = self.links.values().map(|link| link.report(self.me.node)).collect();
-        json!({
-            "name": self.place.cluster,
-            "definition": self.place.checksum.map(|checksum| format!("{checksum:08x}")),
-            "address": me.map(|me| &me.address),
-            "label": me.map(|me| &me.label),
-            "refused": self.refused,
-            "nodes": nodes,
-        })
+        let nodes = self.links.values().map(|link| link.report(self.me.node)).collect();
+        status::Cluster {
+            name: self.place.cluster.clone(),
+            definition: self.place.checksum.map(|checksum| format!("{checksum:08x}")),
+            address: me.map(|me| me.address.clone()),
+            label: me.map(|me| me.label.clone()),
+            refused: self.refused,
+            nodes,
+        }
     }
 }
 
@@ -484,24 +484,25 @@ impl Link {
         self.last_error = Some((code, refusal.detail, Instant::now()));
     }
 
-    fn report(&self, me: NodeId) -> Value {
-        let ms = |since: Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+    fn report(&self, me: NodeId) -> status::Link {
         let last_error = self.last_error.as_ref();
-        json!({
-            "node": self.node.id.to_string(),
-            "address": self.node.address,
-            "label": self.node.label,
-            "state": self.state.name(),
-            "since_ms": ms(self.since),
-            "dialed_by": me.min(self.node.id).to_string(),
-            "incarnation": self.newest.map(|(newest, _)| newest.0),
-            "protocol": self.protocol,
-            "breaks": self.breaks,
-            "stop_reason": self.stop_reason,
-            "last_error": last_error.map(|(code, what, at)| json!({
-                "code": code.name(), "what": what, "ago_ms": ms(*at),
-            })),
-        })
+        status::Link {
+            node: self.node.id.to_string(),
+            address: self.node.address.clone(),
+            label: self.node.label.clone(),
+            state: self.state.name().to_owned(),
+            since_ms: elapsed_ms(self.since),
+            dialed_by: me.min(self.node.id).to_string(),
+            incarnation: self.newest.map(|(newest, _)| newest.0),
+            protocol: self.protocol,
+            breaks: self.breaks,
+            stop_reason: self.stop_reason.clone(),
+            last_error: last_error.map(|(code, what, at)| status::LastError {
+                code: code.name().to_owned(),
+                what: what.clone(),
+                ago_ms: elapsed_ms(*at),
+            }),
+        }
     }
 }
 
@@ -597,7 +598,7 @@ mod tests {
         );
         assert_eq!(rig.mesh.refused, 7);
         assert_eq!(rig.verdict(&good, 1), Ok(LINKED));
-        assert_eq!(rig.mesh.report()["nodes"][0]["state"], "up");
+        assert_eq!(rig.mesh.report().nodes[0].state, "up");
     }
 
     #[test]
@@ -684,7 +685,7 @@ mod tests {
         for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 10, 9), (3, 3, 3), (4, 1, 1)] {
             let hello = NodeHello { protocol_max, ..rig.hello(1, incarnation, 9) };
             assert_eq!(rig.verdict(&hello, 1), Ok(Believed::Linked { protocol }));
-            assert_eq!(rig.mesh.report()["nodes"][0]["protocol"], protocol);
+            assert_eq!(rig.mesh.report().nodes[0].protocol, Some(protocol));
         }
     }
 }

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::message::{Status, StatusReply};
+use common::message::{self, StatusReply};
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, Incarnation, NodeId, Note, RequestId, Role};
-use serde_json::Value;
+use status::Status;
 use tokio::sync::watch;
 
 use super::{Host, HostOptions, ServeOptions};
-use crate::health::summary::Summary;
 use crate::health::{Events, History, Overview};
 use crate::http::page::{Exposure, Page, Snapshot};
 use crate::own_client::OwnClient;
@@ -25,7 +24,7 @@ const POLLS_PER_TICK_MAX: usize = 4;
 
 pub(super) struct Monitor {
     /// The latest summary of each other node.
-    heard: BTreeMap<String, Arc<Summary>>,
+    heard: BTreeMap<String, Arc<Status>>,
     /// When each linked node was last asked.
     polled: BTreeMap<NodeId, Option<Instant>>,
     /// This node's summary, encoded once for all peers.
@@ -87,13 +86,11 @@ impl Monitor {
     }
 
     /// Combines this node's `status` with what the others have said.
-    pub(super) fn overview(&self, status: &Value) -> Option<Overview> {
-        let own = Summary::of(status);
-        let own = own.inspect_err(|error| tracing::error!(%error, "cannot summarize the status"));
-        Some(Overview::new(own.ok()?, &self.heard))
+    pub(super) fn overview(&self, status: Status) -> Overview {
+        Overview::new(status, &self.heard)
     }
 
-    fn take_links(&mut self, own: &Summary) {
+    fn take_links(&mut self, own: &Status) {
         let up = own.links().iter().filter(|link| link.is_up());
         let ids = up.filter_map(|link| link.node.strip_prefix('n')?.parse().ok()).map(NodeId);
         self.polled = ids.map(|id| (id, self.polled.get(&id).copied().flatten())).collect();
@@ -117,7 +114,7 @@ impl Host {
         let from = self.node.peer().endpoint(Role::Node);
         for node in self.monitor.take_due_polls(now) {
             let to = Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Node };
-            let message = Status { request: SUMMARY_REQUEST }.into();
+            let message = message::Status { request: SUMMARY_REQUEST }.into();
             self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
         }
     }
@@ -127,7 +124,7 @@ impl Host {
         if reply.request != SUMMARY_REQUEST {
             return self.readiness.handle_reply(self.now(), reply);
         }
-        match serde_json::from_str(&reply.json) {
+        match Status::parse(&reply.json) {
             Ok(summary) => drop(self.monitor.heard.insert(from.to_string(), Arc::new(summary))),
             Err(error) => tracing::debug!(%from, %error, "cannot read a node's summary"),
         }
@@ -135,11 +132,11 @@ impl Host {
 
     pub(super) fn observe(&mut self, now: Instant) {
         let report = self.local_report();
-        let Some(cluster) = self.monitor.overview(&report) else { return };
+        let cluster = self.monitor.overview(report);
         self.archive.iter().for_each(|archive| archive.note_nodes(&cluster));
         let (monitor, health) = (&mut self.monitor, cluster.health());
         monitor.take_links(&cluster.own);
-        monitor.encoded = serde_json::to_string(cluster.own.as_ref()).ok();
+        monitor.encoded = Some(cluster.own.to_summary_json().to_string());
         for event in monitor.events.observe(&cluster, &health) {
             event.log();
         }

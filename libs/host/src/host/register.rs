@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use common::register::{RegisterAnswer, RegisterOutcome, RegisterRequest};
-use serde_json::{Value, json};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::clock::elapsed_ms;
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
 /// Requests that wait; the leader has one at a time, and gives a few up while a server hangs.
@@ -147,20 +147,21 @@ impl RegisterThread {
     }
 
     /// For `status`.
-    pub(super) fn report(&self) -> Value {
+    pub(super) fn report(&self) -> status::Register {
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let since_ms = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let last_error = history.last_error.as_ref().map(
-            |failed| json!({"code": failed.code, "what": failed.what, "ago_ms": since_ms(failed.at)}),
-        );
-        json!({
-            "kind": self.kind,
-            "at": self.place,
-            "state": history.reach.name(),
-            "since_ms": history.since.map(since_ms),
-            "answers": history.answers,
-            "last_error": last_error,
-        })
+        let last_error = history.last_error.as_ref().map(|failed| status::LastError {
+            code: failed.code.to_owned(),
+            what: failed.what.clone(),
+            ago_ms: elapsed_ms(failed.at),
+        });
+        status::Register {
+            kind: self.kind.to_owned(),
+            at: self.place.clone(),
+            state: history.reach.name().to_owned(),
+            since_ms: history.since.map(elapsed_ms),
+            answers: history.answers,
+            last_error,
+        }
     }
 }
 
@@ -253,6 +254,7 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use common::register::RegisterOp;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -276,7 +278,7 @@ mod tests {
             let answer = register.answer().await;
             assert!(answer.id >= REQUESTS_MAX as u64, "{answer:?}");
             assert!(matches!(answer.outcome, RegisterOutcome::Unavailable(_)), "{answer:?}");
-            let report = register.report();
+            let report = json!(register.report());
             assert_eq!(report["at"], format!("postgres://me@127.0.0.1:{port}/db"));
             assert_eq!((&report["answers"], &report["last_error"]), (&json!(0), &Value::Null));
             // Ends at once, long before the minute is over: the test would hang.
@@ -295,7 +297,7 @@ mod tests {
             for id in 0..3 {
                 assert_eq!(register.answer().await.id, id);
             }
-            let report = register.report();
+            let report = json!(register.report());
             assert_eq!((&report["kind"], &report["answers"]), (&json!("file"), &json!(3)));
             drop(register);
             // Nobody listens on that port.
@@ -308,7 +310,7 @@ mod tests {
             assert!(register.ask(RegisterRequest { id: 7, op: RegisterOp::Read }).is_ok());
             let answer = register.answer().await;
             assert!(matches!(answer.outcome, RegisterOutcome::Unavailable(_)), "{answer:?}");
-            let report = register.report();
+            let report = json!(register.report());
             assert_eq!(report["state"], "unreachable");
             assert_eq!(report["last_error"]["code"], "register_unavailable");
             let report = report.to_string();

@@ -16,7 +16,7 @@ use anyhow::Result;
 use client::async_client::{Client, ConnectOptions};
 use common::transport::tls::ClientTls;
 use common::{Incarnation, NodeId};
-use serde_json::Value;
+use status::Status;
 use tokio::task::JoinSet;
 
 use super::{Host, HostOptions, NODE_DIAL_DEADLINE};
@@ -90,9 +90,9 @@ async fn watch_link(peer: DefinedNode, tls: ClientTls, me: NodeId) -> Option<See
 }
 
 async fn read_link(client: &Client, me: NodeId) -> Option<Seen> {
-    let status: Value = serde_json::from_str(&client.status().await.ok()?).ok()?;
+    let status = Status::parse(&client.status().await.ok()?).ok()?;
     let name = me.to_string();
-    let link = status["cluster"]["nodes"].as_array()?.iter().find(|link| link["node"] == name)?;
-    let incarnation = Incarnation(link["incarnation"].as_u64()?);
-    Some(Seen { incarnation, is_up: link["state"] == "up" })
+    let link = status.links().iter().find(|link| link.node == name)?;
+    let incarnation = Incarnation(link.incarnation?);
+    Some(Seen { incarnation, is_up: link.is_up() })
 }

@@ -15,7 +15,6 @@ use common::transport::tls::{
 };
 use kafka_listener::Users;
 use rustls::ServerConfig;
-use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -117,8 +116,8 @@ impl Reloader {
     }
 
     /// The `reload` object of the status.
-    pub(super) fn report(&self) -> Value {
-        json!({"count": self.count, "errors": self.errors})
+    pub(super) fn report(&self) -> status::Reload {
+        status::Reload { count: self.count, errors: self.errors.clone() }
     }
 }
 

@@ -2,26 +2,22 @@
 //!
 //! The exporter builds histograms only from single observations, and these are already counted in buckets.
 
-use serde::Deserialize;
-use serde_json::Value;
-
-use crate::health::summary::Histogram;
+use status::{Histogram, Proxy};
 
 const TOTAL: &str = "millrace_proxy_commit_seconds";
 const PHASES: &str = "millrace_proxy_commit_phase_seconds";
 
 /// Renders the `proxies` of a status.
-pub(super) fn render(proxies: &[Value]) -> String {
+pub(super) fn render(proxies: &[Proxy]) -> String {
     let (mut total, mut phases) = (String::new(), String::new());
     for proxy in proxies {
-        let index = &proxy["index"];
-        for (phase, histogram) in proxy["latency"].as_object().into_iter().flatten() {
-            let Ok(histogram) = Histogram::deserialize(histogram) else { continue };
+        let index = proxy.index;
+        for (phase, histogram) in &proxy.latency {
             if phase == "total" {
-                total += &series(TOTAL, &format!("index=\"{index}\""), &histogram);
+                total += &series(TOTAL, &format!("index=\"{index}\""), histogram);
             } else {
                 let labels = format!("index=\"{index}\",phase=\"{phase}\"");
-                phases += &series(PHASES, &labels, &histogram);
+                phases += &series(PHASES, &labels, histogram);
             }
         }
     }

@@ -1,10 +1,4 @@
-//! A node's status as metrics: the tables of [`table`](super::table) say which field is which metric.
-//!
-//! ```text
-//!  status: {"disk": {"flushes": 11}, "proxies": [{"index": 0, "clients": 6}], ...}
-//!  TABLE:   /disk/flushes -> millrace_disk_flushes_total     a counter that is set to what the node counted
-//!           /proxies      -> millrace_proxy_clients{index="0"}                    a gauge for each of a list
-//! ```
+//! A node's status as metrics: the tables of [`table`] say which field is which metric.
 //!
 //! Each scrape starts from an empty recorder, so a series ends when its subject leaves the status.
 
@@ -12,12 +6,11 @@ use std::collections::BTreeMap;
 
 use ::metrics::{Key, KeyName, Label, Level, Metadata, Recorder, SharedString};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
-use serde_json::Value;
+use status::{Health, Recovery, Status, Verdict};
 
 use super::histograms;
-use super::table::Kind::{Counter, Gauge, Is, Length, Microseconds, Milliseconds, True};
-use super::table::{LEADER, LISTS, LOG_SERVER, List, NODE, Row};
-use crate::health::Verdict;
+use super::table::Kind::{Counter, Gauge, Microseconds, Milliseconds, Seconds};
+use super::table::{self, LEADER, LOG_SERVER, Metric, NODE, Row};
 
 const RECOVERIES: &str = "millrace_leader_recoveries_total";
 const TOOK: &str = "millrace_leader_last_recovery_seconds";
@@ -40,19 +33,18 @@ pub(super) struct Metrics {
 
 impl Metrics {
     /// The status in Prometheus' text format.
-    pub(super) fn render(&mut self, status: &Value) -> String {
+    pub(super) fn render(&mut self, status: &Status) -> String {
         let scrape = Scrape::new();
         scrape.gauge(BUILD, vec![Label::new("version", env!("CARGO_PKG_VERSION"))], 1.0);
         scrape.take_all(NODE, status, &[]);
         scrape.take_lists(status);
-        scrape.take_health(&status["health"]);
-        let has_slot = |list: &str| items(&status["plan"][list]).contains(&status["node"]);
-        if status["plan"].is_null() || has_slot("log_servers") || has_slot("absent") {
+        status.health.iter().for_each(|health| scrape.take_health(health));
+        if status.plan.as_ref().is_none_or(|plan| plan.slots().any(|node| *node == status.node)) {
             scrape.take_all(LOG_SERVER, status, &[]);
         }
-        let recoveries = items(&status["recovery"]["recoveries"]).iter();
-        let finished: Vec<_> = recoveries.filter(|one| !one["took_ms"].is_null()).collect();
-        if !matches!(status["recovery"]["phase"].as_str(), Some("following" | "idle")) {
+        let recoveries = status.recovery.iter().flat_map(|state| &state.recoveries);
+        let finished: Vec<_> = recoveries.filter(|recovery| recovery.took_ms.is_some()).collect();
+        if status.recovery.as_ref().is_some_and(|state| state.is_leading()) {
             scrape.take_all(LEADER, status, &[]);
             finished.last().into_iter().for_each(|last| scrape.take_last_recovery(last));
         }
@@ -60,17 +52,14 @@ impl Metrics {
         for (cause, count) in &self.recoveries {
             scrape.counter(RECOVERIES, vec![Label::new("cause", cause.clone())], *count);
         }
-        scrape.recorder.handle().render() + &histograms::render(items(&status["proxies"]))
+        scrape.recorder.handle().render() + &histograms::render(&status.proxies)
     }
 
-    fn count_recoveries(&mut self, finished: &[&Value]) {
+    fn count_recoveries(&mut self, finished: &[&Recovery]) {
         for recovery in finished {
-            if let (Some(epoch), Some(cause)) =
-                (recovery["epoch"].as_u64(), recovery["cause"].as_str())
-                && epoch > self.counted_epoch
-            {
-                self.counted_epoch = epoch;
-                *self.recoveries.entry(cause.to_owned()).or_default() += 1;
+            if recovery.epoch > self.counted_epoch {
+                self.counted_epoch = recovery.epoch;
+                *self.recoveries.entry(recovery.cause.clone()).or_default() += 1;
             }
         }
     }
@@ -103,61 +92,71 @@ impl Scrape {
         Self { recorder }
     }
 
-    fn take_lists(&self, status: &Value) {
-        for List { list, label, by, rows } in LISTS {
-            for object in status.pointer(list).map(items).unwrap_or_default() {
-                let Some(value) = object.pointer(by) else { continue };
-                // The exporter takes a backslash for the start of an escape.
-                let escaped = |text: &str| text.replace('\\', "\\\\");
-                let value = value.as_str().map_or_else(|| value.to_string(), escaped);
-                self.take_all(rows, object, &[Label::new(*label, value)]);
-            }
+    fn take_lists(&self, status: &Status) {
+        // The exporter takes a backslash for the start of an escape.
+        let label =
+            |name: &'static str, value: &str| [Label::new(name, value.replace('\\', "\\\\"))];
+        for usage in status.permissions.iter().flatten().flat_map(|policy| &policy.usage) {
+            self.take_all(table::PRINCIPAL, usage, &label("principal", &usage.principal));
+        }
+        for certificate in &status.certificates {
+            self.take_all(table::CERTIFICATE, certificate, &label("name", &certificate.name));
+        }
+        for proxy in &status.proxies {
+            self.take_all(table::PROXY, proxy, &label("index", &proxy.index.to_string()));
+        }
+        for resolver in &status.resolvers {
+            self.take_all(table::RESOLVER, resolver, &label("index", &resolver.index.to_string()));
+        }
+        for group in status.kafka.iter().flat_map(|kafka| &kafka.groups) {
+            self.take_all(table::GROUP, group, &label("group", &group.group));
+        }
+        for member in status.health.iter().flat_map(|health| &health.nodes) {
+            self.take_all(table::MEMBER, member, &label("node", &member.node));
+        }
+        for link in status.links() {
+            self.take_all(table::LINK, link, &label("node", &link.node));
         }
     }
 
-    fn take_health(&self, health: &Value) {
-        let Some(tolerates) = health["tolerates"].as_object() else { return };
-        for verdict in Verdict::ALL.map(Verdict::name) {
-            let is_so = f64::from(u8::from(health["verdict"] == verdict));
-            self.gauge(HEALTH, vec![Label::new("verdict", verdict)], is_so);
+    fn take_health(&self, health: &Health) {
+        for verdict in Verdict::ALL {
+            let is_so = f64::from(health.verdict == verdict);
+            self.gauge(HEALTH, vec![Label::new("verdict", verdict.name())], is_so);
         }
-        for (kind, count) in tolerates {
-            let labels = vec![Label::new("kind", kind.clone())];
-            self.gauge(TOLERATED, labels, count.as_f64().unwrap_or(0.0));
-        }
-    }
-
-    fn take_last_recovery(&self, recovery: &Value) {
-        let seconds = |ms: &Value| ms.as_f64().unwrap_or(0.0) / 1000.0;
-        self.gauge(TOOK, Vec::new(), seconds(&recovery["took_ms"]));
-        for (phase, ms) in recovery["phases_ms"].as_object().into_iter().flatten() {
-            self.gauge(PHASES, vec![Label::new("phase", phase.clone())], seconds(ms));
+        for (kind, count) in [
+            ("leader_candidates", health.tolerates.leader_candidates),
+            ("log_servers", health.tolerates.log_servers),
+            ("nodes", health.tolerates.nodes),
+            ("register", health.tolerates.register),
+        ] {
+            self.gauge(TOLERATED, vec![Label::new("kind", kind)], count as f64);
         }
     }
 
-    fn take_all(&self, rows: &[Row], of: &Value, labels: &[Label]) {
-        rows.iter().for_each(|row| self.take(row, of, labels));
+    fn take_last_recovery(&self, recovery: &Recovery) {
+        let seconds = |ms: u64| ms as f64 / 1000.0;
+        self.gauge(TOOK, Vec::new(), recovery.took_ms.map_or(0.0, seconds));
+        for (phase, ms) in &recovery.phases_ms {
+            self.gauge(PHASES, vec![Label::new("phase", phase.clone())], seconds(*ms));
+        }
     }
 
-    fn take(&self, row: &Row, of: &Value, labels: &[Label]) {
-        let Some(value) = of.pointer(row.field) else { return };
-        let number = match row.kind {
-            True => value.as_bool().map(|is_so| f64::from(u8::from(is_so))),
-            Is(text) => value.as_str().map(|value| f64::from(u8::from(value == text))),
-            Length => value.as_array().map(|list| list.len() as f64),
-            Milliseconds => value.as_f64().map(|ms| ms / 1000.0),
-            Microseconds => value.as_f64().map(|us| us / 1_000_000.0),
-            Gauge => value.as_f64(),
-            Counter => {
-                if let Some(count) = value.as_u64() {
-                    self.counter(row.name, labels.to_vec(), count);
-                }
-                return;
-            }
+    fn take_all<T>(&self, rows: &[Row<T>], from: &T, labels: &[Label]) {
+        for row in rows {
+            self.take(&row.metric, (row.read)(from), labels);
+        }
+    }
+
+    fn take(&self, metric: &Metric, value: Option<i128>, labels: &[Label]) {
+        let Some(value) = value else { return };
+        let divisor = match metric.kind {
+            Counter => return self.counter(metric.name, labels.to_vec(), value as u64),
+            Gauge | Seconds => 1.0,
+            Milliseconds => 1000.0,
+            Microseconds => 1_000_000.0,
         };
-        if let Some(number) = number {
-            self.gauge(row.name, labels.to_vec(), number);
-        }
+        self.gauge(metric.name, labels.to_vec(), value as f64 / divisor);
     }
 
     fn gauge(&self, name: &'static str, labels: Vec<Label>, value: f64) {
@@ -169,13 +168,23 @@ impl Scrape {
     }
 }
 
-fn rows() -> impl Iterator<Item = &'static Row> {
-    let lists = LISTS.iter().flat_map(|list| list.rows);
-    NODE.iter().chain(LEADER).chain(LOG_SERVER).chain(lists)
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
+fn rows() -> impl Iterator<Item = &'static Metric> {
+    fn metrics<T>(rows: &[Row<T>]) -> Vec<&Metric> {
+        rows.iter().map(|row| &row.metric).collect()
+    }
+    let tables = [
+        metrics(NODE),
+        metrics(LEADER),
+        metrics(LOG_SERVER),
+        metrics(table::PRINCIPAL),
+        metrics(table::CERTIFICATE),
+        metrics(table::PROXY),
+        metrics(table::RESOLVER),
+        metrics(table::GROUP),
+        metrics(table::MEMBER),
+        metrics(table::LINK),
+    ];
+    tables.into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -183,6 +192,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn parse(json: &serde_json::Value) -> Status {
+        Status::parse(&json.to_string()).unwrap()
+    }
 
     #[test]
     fn fields_become_metrics_and_a_recovery_counts_once() {
@@ -199,8 +212,8 @@ mod tests {
             "cluster": {"nodes": [{"node": "n2", "state": "up", "breaks": 1}]},
             "recovery": {"recoveries": [recovery(4), recovery(5)]},
         });
-        metrics.render(&status);
-        let text = metrics.render(&status);
+        metrics.render(&parse(&status));
+        let text = metrics.render(&parse(&status));
         for line in [
             "millrace_node_up_seconds 1.5",
             "millrace_node_serving 1",
@@ -221,17 +234,17 @@ mod tests {
     #[test]
     fn a_group_is_reported_with_an_escaped_name_until_it_is_gone() {
         let mut metrics = Metrics::default();
-        let text = metrics.render(&json!({"kafka": {"groups": [{"group": "a\\\"\n", "lag": 3}]}}));
+        let text =
+            metrics.render(&parse(&json!({"kafka": {"groups": [{"group": "a\\\"\n", "lag": 3}]}})));
         assert!(text.contains(r#"millrace_kafka_group_lag{group="a\\\"\n"} 3"#), "{text}");
-        assert!(!metrics.render(&json!({})).contains("group_lag"));
+        assert!(!metrics.render(&parse(&json!({}))).contains("group_lag"));
     }
 
     #[test]
     fn names_tell_their_unit() {
         for row in rows() {
             assert_eq!(row.name.ends_with("_total"), row.kind == Counter, "{}", row.name);
-            let is_time =
-                matches!(row.kind, Milliseconds | Microseconds) || row.field.ends_with("_seconds");
+            let is_time = matches!(row.kind, Milliseconds | Microseconds | Seconds);
             assert_eq!(row.name.ends_with("_seconds"), is_time, "{}", row.name);
         }
         let names: std::collections::BTreeSet<_> = rows().map(|row| row.name).collect();

@@ -9,7 +9,7 @@
 //!
 //!  connections, CONNECTIONS_MAX --> a thread and runtime of their own
 //!                                    --request---> [REQUESTS_MAX] --> the node's loop
-//!                                    <--its status, one JSON value-----'
+//!                                    <--its status---------------------'
 //! ```
 //!
 //! A scrape costs the loop what one `status` costs; the text is made on this thread. With `--http-tls`
@@ -32,6 +32,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
+use status::Status;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -47,11 +48,11 @@ const REQUESTS_MAX: usize = 16;
 const LOOP_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A request to the node's loop: its status.
-pub(crate) struct StatusRequest(oneshot::Sender<Value>);
+pub(crate) struct StatusRequest(oneshot::Sender<Status>);
 
 impl StatusRequest {
     /// Answers it. Whoever asked may have given up.
-    pub(crate) fn answer(self, status: Value) {
+    pub(crate) fn answer(self, status: Status) {
         let _gone = self.0.send(status);
     }
 }
@@ -79,7 +80,7 @@ struct Desk {
 
 impl Desk {
     /// What the loop says of itself.
-    async fn status(&self) -> Result<Value, Refused> {
+    async fn status(&self) -> Result<Status, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = self.requests.try_send(StatusRequest(answer));
         asked.map_err(|error| match error {
@@ -120,21 +121,21 @@ async fn livez(State(desk): State<Arc<Desk>>) -> Result<&'static str, Refused> {
 
 async fn readyz(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
     let status = desk.status().await?;
-    if status["ready"] == true {
+    if status.ready {
         return Ok("ok\n".into_response());
     }
-    let recovery = &status["recovery"];
+    let recovery = status.recovery.as_ref();
     let why = json!({
         "code": "recovering",
-        "reason": status["not_ready_reason"],
-        "phase": recovery["phase"],
-        "waiting_for": recovery["waiting_for"],
+        "reason": status.not_ready_reason,
+        "phase": recovery.map(|recovery| &recovery.phase),
+        "waiting_for": recovery.map(|recovery| &recovery.waiting_for),
     });
     Ok((StatusCode::SERVICE_UNAVAILABLE, Json(why)).into_response())
 }
 
 async fn status(State(desk): State<Arc<Desk>>) -> Result<Json<Value>, Refused> {
-    Ok(Json(desk.status().await?))
+    Ok(Json(desk.status().await?.to_json()))
 }
 
 async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
@@ -189,10 +190,10 @@ mod tests {
         assert_eq!(count("too many status requests"), 4, "{answers:?}");
         // The loop goes on: what nobody waits for any more does no harm.
         while let Ok(request) = asked.try_recv() {
-            request.answer(json!({"serving": false}));
+            request.answer(Status::default());
         }
         let ready = std::thread::spawn(move || get(address, "/readyz"));
-        asked.blocking_recv().unwrap().answer(json!({"serving": true, "ready": false}));
+        asked.blocking_recv().unwrap().answer(Status { serving: true, ..Status::default() });
         assert_eq!(ready.join().unwrap().0, "503");
         drop(asked);
         assert!(get(address, "/livez").1.contains("is stopping"), "{address}");

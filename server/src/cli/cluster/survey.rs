@@ -179,9 +179,10 @@ fn description(nodes: &[Surveyed]) -> Value {
 
 fn description_text(json: &Value, nodes: &[Surveyed]) -> String {
     let hosts = |role: &str| names(&json["plan"][role]).join(", ");
-    let leader = match &json["phase"] {
-        Value::Null => "no node reports that it leads".to_owned(),
-        name => phase(name, &json["phase_ms"], &json["cause"], &json["waiting_for"]),
+    let text = |key: &str| json[key].as_str().unwrap_or_default();
+    let leader = match json["phase_ms"].as_u64() {
+        None => "no node reports that it leads".to_owned(),
+        Some(ms) => phase(text("phase"), ms, text("cause"), text("waiting_for")),
     };
     let mut lines = vec![
         format!("cluster      {}", json["cluster"].as_str().unwrap_or("none: a standalone node")),

@@ -5,11 +5,11 @@ mod throttle;
 use std::collections::BTreeMap;
 
 use cli_support::escape;
+use status::{Health, Link, Members, Plan, Verdict};
 
 use self::throttle::Throttle;
+use super::Overview;
 use super::problems::POLICY_DIFFERS;
-use super::summary::{Link, Members, Plan};
-use super::{Health, Overview, Verdict};
 
 /// A verdict or an unfinished recovery is logged once it has lasted this long.
 const SETTLE_MS: u64 = 2_000;
@@ -250,7 +250,7 @@ impl Events {
         let event = Event {
             is_loss,
             verdict: Some(health.verdict.name()),
-            cause: problem.map(|problem| problem.code.to_owned()),
+            cause: problem.map(|problem| problem.code.clone()),
             ..Event::new("health_changed", format!("{}: {what}", health.verdict.name()))
         };
         self.throttle.push("health", event);

@@ -3,9 +3,9 @@
 use archive::internal::{Home, Member};
 use common::archive::ArchiveId;
 use common::{NodeId, Version};
+use status::{Archive, Status};
 
 use crate::health::Overview;
-use crate::health::summary::{Archive, Summary};
 
 #[derive(Clone, Debug)]
 pub(super) struct Nodes {
@@ -39,7 +39,7 @@ impl Nodes {
         if is_unconfirmed || !cluster.is_complete() {
             members.push(Member::default());
         }
-        let ability = |Summary { node, archive, .. }: &Summary| {
+        let ability = |Status { node, archive, .. }: &Status| {
             (node.clone(), archive.can_archive && (archive.id.is_some() || !has_archive))
         };
         Self {

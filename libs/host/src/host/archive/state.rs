@@ -8,7 +8,6 @@ use archive::internal::Location;
 use archive::{Error, ErrorKind, Status};
 use common::Version;
 use common::archive::ArchiveId;
-use serde_json::{Value, json};
 
 use super::nodes::Nodes;
 use crate::host::{Host, wall};
@@ -55,7 +54,7 @@ pub(super) struct Damage {
 }
 
 impl Host {
-    pub(in crate::host) fn archive_report(&self) -> Value {
+    pub(in crate::host) fn archive_report(&self) -> status::Archive {
         let log = self.node.log_server().eviction_status();
         let threads = self.archive.as_ref();
         let shared = threads.map(|threads| threads.state.clone()).unwrap_or_default();
@@ -70,33 +69,34 @@ impl Host {
             && !state.is_moved
             && (status.bytes_to_copy > 0 || state.sources.is_empty());
         let error = state.last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE);
-        json!({
-            "enabled": threads.is_some(),
-            "id": state.id.map(|id| format!("{:016x}", id.0)),
-            "directory_id": threads.map(|threads| format!("{:016x}", threads.home.directory)),
-            "address_hash": threads.map_or(0, |threads| threads.home.address),
-            "can_archive": threads.is_some() && state.can_archive(),
-            "is_archiver": state.is_archiver,
-            "version": status.version.0,
-            "awaited_version": state.awaited.0,
-            "lag_ms": lag.as_millis() as u64,
-            "is_lagging": threads.is_some_and(|threads| lag > 2 * threads.options.interval + LAG_MARGIN),
-            "manifest": status.manifest,
-            "objects": status.objects,
-            "bytes": status.bytes,
-            "bytes_to_copy": is_known.then_some(status.bytes_to_copy),
-            "sources": state.sources,
-            "holds": state.holds,
-            "disk_budget_bytes": threads.and_then(|threads| threads.options.budget_bytes),
-            "local_bytes": log.local_bytes,
-            "evicted_bytes": log.evicted_bytes,
-            "evicted_version": log.newest.map_or(0, |eviction| eviction.last.0),
-            "damaged_versions": BTreeSet::from_iter(damaged),
-            "damage": damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
-            "reads": state.reads,
-            "failures": state.failures,
-            "error": error.map(|(_, text)| text),
-        })
+        status::Archive {
+            enabled: threads.is_some(),
+            id: state.id.map(|id| format!("{:016x}", id.0)),
+            directory_id: threads.map(|threads| format!("{:016x}", threads.home.directory)),
+            address_hash: threads.map_or(0, |threads| threads.home.address),
+            can_archive: threads.is_some() && state.can_archive(),
+            is_archiver: state.is_archiver,
+            version: status.version.0,
+            awaited_version: state.awaited.0,
+            lag_ms: lag.as_millis() as u64,
+            is_lagging: threads
+                .is_some_and(|threads| lag > 2 * threads.options.interval + LAG_MARGIN),
+            manifest: status.manifest,
+            objects: status.objects,
+            bytes: status.bytes,
+            bytes_to_copy: is_known.then_some(status.bytes_to_copy),
+            sources: state.sources.clone(),
+            holds: state.holds.clone(),
+            disk_budget_bytes: threads.and_then(|threads| threads.options.budget_bytes),
+            local_bytes: log.local_bytes,
+            evicted_bytes: log.evicted_bytes,
+            evicted_version: log.newest.map_or(0, |eviction| eviction.last.0),
+            damaged_versions: BTreeSet::from_iter(damaged).into_iter().collect(),
+            damage: damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
+            reads: state.reads,
+            failures: state.failures,
+            error: error.map(|(_, text)| text.clone()),
+        }
     }
 }
 

@@ -28,10 +28,11 @@ use axum::{Json, Router};
 use client::async_client::Client;
 use common::Code;
 use serde_json::{Value, json};
+use status::Health;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::exposure::Exposure;
-use crate::health::{Health, Overview, Sample};
+use crate::health::{Overview, Sample};
 use crate::own_client::OwnClient;
 
 /// Requests that read from the cluster at the same time; more wait.
@@ -124,9 +125,14 @@ async fn overview(State(page): State<Arc<Page>>) -> Result<Json<Value>, Failure>
         for recovery in node.recovery.iter().flat_map(|state| &state.recoveries) {
             // The others were given up, or are in progress and shown by the verdict.
             if recovery.took_ms.is_some() {
-                let mut entry = json!(recovery);
-                entry["leader"] = json!(node.node);
-                recoveries.push(entry);
+                recoveries.push(json!({
+                    "epoch": recovery.epoch,
+                    "cause": recovery.cause,
+                    "ago_ms": recovery.ago_ms,
+                    "took_ms": recovery.took_ms,
+                    "attempts": recovery.attempts,
+                    "leader": node.node,
+                }));
             }
         }
     }

@@ -1,0 +1,167 @@
+//! What the shell reports about its disk, its connections and its services.
+
+use std::collections::BTreeMap;
+
+use crate::object::objects;
+
+objects! {
+    struct Disk {
+        engine: String,
+        flushes: u64,
+        writes: u64,
+        bytes_written: u64,
+        reads: u64,
+        bytes_read: u64,
+        log: LogWrites,
+    }
+
+    struct LogWrites { commit_groups: u64, flushes: u64, kernel_writes: u64, bytes_written: u64 }
+
+    struct Counters {
+        commits: u64,
+        conflicts: u64 [summary],
+        versions: u64,
+        refusals: u64,
+        pulls_delivered: u64,
+        copied_bytes: u64,
+        answers_refused: u64,
+        log_lines_dropped: u64,
+    }
+
+    struct Register {
+        kind: String,
+        at: String,
+        state: String [summary],
+        since_ms: Option<u64>,
+        answers: u64,
+        last_error: Option<LastError> [summary],
+    }
+
+    struct LastError { code: String [summary], what: String [summary], ago_ms: u64 }
+
+    struct Cluster {
+        name: String [summary],
+        definition: Option<String>,
+        address: Option<String> [summary],
+        label: Option<String> [summary],
+        refused: u64,
+        nodes: Vec<Link>,
+    }
+
+    struct Link {
+        node: String,
+        address: String,
+        label: String,
+        state: String,
+        since_ms: u64,
+        dialed_by: String,
+        incarnation: Option<u64>,
+        protocol: Option<u16>,
+        breaks: u64,
+        stop_reason: Option<String>,
+        last_error: Option<LastError>,
+    }
+
+    struct Retention {
+        enforces: bool,
+        passes: u64,
+        last_pass_ms: Option<u64>,
+        streams: u64,
+        cursors: u64,
+        cursors_dropped: u64,
+        overdue_cursors: u64 [summary],
+        overdue: Vec<OverdueCursor>,
+        audit_differs: bool,
+        last_error: Option<String>,
+    }
+
+    struct OverdueCursor { stream: u64, cursor: String, through: u64, overdue_ms: u64 }
+
+    struct Archive {
+        enabled: bool [summary],
+        id: Option<String> [summary],
+        /// `None` without an archive, and from 0.3.0.
+        directory_id: Option<String> [summary],
+        address_hash: u64 [summary],
+        can_archive: bool [summary],
+        is_archiver: bool,
+        version: u64 [summary],
+        awaited_version: u64 [summary],
+        lag_ms: u64 [summary],
+        is_lagging: bool [summary],
+        manifest: u64,
+        objects: u64,
+        bytes: u64,
+        bytes_to_copy: Option<u64>,
+        sources: Vec<String>,
+        holds: Vec<String> [summary],
+        disk_budget_bytes: Option<u64>,
+        local_bytes: u64,
+        evicted_bytes: u64 [summary],
+        evicted_version: u64 [summary],
+        damaged_versions: Vec<u64> [summary],
+        damage: Option<String> [summary],
+        reads: u64,
+        failures: u64,
+        error: Option<String> [summary],
+    }
+
+    struct Kafka {
+        connections: usize,
+        brokers: usize,
+        state_bytes: usize,
+        groups: Vec<Group> [summary],
+        last_error: Option<String>,
+    }
+
+    struct Group { group: String [summary], members: usize [summary], lag: u64 [summary] }
+
+    struct Certificate {
+        name: String [summary],
+        not_after: String,
+        expires_in_seconds: i64 [summary],
+    }
+
+    struct Reload { count: u64, errors: Vec<String> [summary] }
+
+    struct Permissions {
+        policy: String [summary],
+        principals: usize,
+        denied: u64,
+        usage: Vec<Usage>,
+    }
+
+    struct Usage {
+        principal: String,
+        connections: u64,
+        pulls_waiting: u64,
+        written_bytes: u64,
+        read_bytes: u64,
+        throttled: u64,
+        refused: u64,
+    }
+
+    struct Network {
+        tcp_connections: usize,
+        quic_connections: usize,
+        connections_max: usize,
+        threads: usize,
+    }
+
+    struct ProxyThreads { threads: usize, jobs: u64 }
+
+    struct Process {
+        pid: u32,
+        cpu_us: u64,
+        rss_bytes: Option<u64>,
+        threads: BTreeMap<String, Threads>,
+    }
+
+    struct Threads { cpu_us: u64, sleeps: u64 }
+}
+
+impl Link {
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+}
