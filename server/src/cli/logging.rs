@@ -14,7 +14,7 @@ const SERVE_FILTER: &str = "warn,millrace::events=info";
 const MESSAGES: &str = "millrace::messages";
 
 /// Modules that have moved since a release, whose filters keep working.
-const MOVED_TARGETS: [(&str, &str); 11] = [
+const MOVED_TARGETS: [(&str, &str); 12] = [
     ("millrace::host::keeper", "millrace::host::enforcer"),
     ("millrace::member", "millrace_host::member"),
     ("millrace::access", "millrace_host::access"),
@@ -24,6 +24,7 @@ const MOVED_TARGETS: [(&str, &str); 11] = [
     ("millrace::register", "millrace_host::register"),
     ("millrace_host::host::identity", "millrace_host::identity"),
     ("millrace_host::table_store", "table_store"),
+    ("millrace_host::host::nodes", "millrace_host::host::shell::nodes"),
     ("client::face", "client::async_client"),
     ("common::quic", "common::transport"),
 ];

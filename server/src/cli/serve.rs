@@ -24,15 +24,15 @@ use millrace_host::small_file;
 use serde_json::json;
 
 use self::network::NetworkArgs;
+use super::connect::block_on;
 use super::exit::{Exit, Failure};
 use super::join::JoinArgs;
 use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
 use crate::definition::{Definition, DefinitionError};
-use crate::host::{
-    Hangups, Host, HostOptions, Loader, Place, Rejoin, ReloadOptions, ServeOptions, belong_to,
-};
+use crate::host::internal::{Config, HttpOptions, Listeners, Shell};
+use crate::host::{GatewayOptions, Hangups, Loader, Place, Rejoin, ReloadOptions, belong_to};
 
 /// The address file of a node that has stopped.
 const OLD_ADDRESS_FILE: &str = "address.old";
@@ -168,7 +168,13 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
 }
 
 impl ServeArgs {
-    async fn options(&self, output: Output) -> Result<HostOptions> {
+    async fn node_config(
+        &self,
+        kafka: Option<GatewayOptions>,
+        access: Option<Access>,
+        reload: ReloadOptions,
+        output: Output,
+    ) -> Result<Config> {
         let mut knobs = Knobs::default();
         knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 8);
         knobs.audit |= u64::from(self.audit);
@@ -201,9 +207,10 @@ impl ServeArgs {
             }
             (None, _) => (None, Some(self.register.options()?)),
         };
-        Ok(HostOptions {
+        Ok(Config {
             directory: self.dir.clone(),
             listen: self.listen_at(place.as_ref())?,
+            archive: self.archive.options(&knobs, self.quota_bytes)?,
             knobs,
             disk: DriverOptions {
                 engine: self.engine.map(|engine| match engine {
@@ -221,7 +228,16 @@ impl ServeArgs {
             idle_poll: Duration::from_micros(self.idle_poll_us),
             tls,
             names: self.names.clone(),
-            http: self.http,
+            network: self.network.options(),
+            access,
+            reload,
+            http: self.http.map(|listen| HttpOptions {
+                listen,
+                uses_tls: self.http_tls,
+                shows_records: self.http_records,
+            }),
+            kafka,
+            api: self.api.options(),
             retention_pass: Duration::from_secs(self.retention_seconds),
             register,
             place,
@@ -242,11 +258,20 @@ impl ServeArgs {
         Ok(identity.map(|identity| ServerTls { identity, client_ca, node_ca: None }))
     }
 
-    fn reload_options(&self, hangups: Option<Hangups>) -> ReloadOptions {
+    fn reload_options(&self, hangups: Option<Hangups>, access: Option<Access>) -> ReloadOptions {
         let others = Vec::from_iter(
             self.config.as_deref().and_then(report_changes).map(|check| ("config", check)),
         );
-        ReloadOptions { hangups, kafka_users: self.kafka.users_loader(), others }
+        let mut reload = ReloadOptions { hangups, kafka_users: self.kafka.users_loader(), others };
+        if let Some(access) = access {
+            if let Some(load) = reload.kafka_users.take() {
+                let access = access.clone();
+                reload.kafka_users =
+                    Some(Arc::new(move || access.reload_users().and_then(|()| load())));
+            }
+            reload.others.push(("policy", Arc::new(move || access.reload_policy())));
+        }
+        reload
     }
 
     fn defined(&self, knobs: &mut Knobs) -> Result<Option<(Definition, Place)>> {
@@ -299,39 +324,22 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
         return Err(Failure::usage("kafka_users: --kafka-users needs --kafka or --policy").into());
     }
     let access = Access::open(args.policy.as_deref(), args.kafka.users_file())?;
-    let mut reload = args.reload_options(hangups);
-    if let Some(access) = access.clone() {
-        if let Some(load) = reload.kafka_users.take() {
-            let access = access.clone();
-            reload.kafka_users =
-                Some(Arc::new(move || access.reload_users().and_then(|()| load())));
-        }
-        reload.others.push(("policy", Arc::new(move || access.reload_policy())));
-    }
-    let mut serve_options = ServeOptions {
-        http_tls: args.http_tls,
-        http_records: args.http_records,
-        reload,
-        access,
-        network: args.network.options(),
-        archive: None,
-    };
+    let reload = args.reload_options(hangups, access.clone());
     let log = args.dir.join("log");
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
     }
-    // Each incarnation has its own runtime: dropping it releases the socket at once.
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let options = runtime()?.block_on(args.options(output))?;
-    serve_options.archive = args.archive.options(&options.knobs, args.quota_bytes)?;
-    if serve_options.access.is_none() {
+    let config = block_on(args.node_config(gateway, access, reload, output))?;
+    if config.access.is_none() {
         warn_if_open(
-            options.listen,
-            gateway.as_ref().map(|gateway| gateway.listen),
-            args.api.options().map(|api| api.listen),
-            options.http,
+            config.listen,
+            config.kafka.as_ref().map(|gateway| gateway.listen),
+            config.api.map(|api| api.listen),
+            config.http.map(|http| http.listen),
         );
     }
+    // Each incarnation has its own runtime: dropping it releases the socket at once.
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     let is_stopping = Cell::new(false);
     let mut stop = std::pin::pin!(async {
         stop_request(args.stop_with_stdin).await;
@@ -340,15 +348,12 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     let mut rejoins = 0;
     let halt = loop {
         let ended = runtime()?.block_on(async {
-            let mut host = Host::open_with(&options, &serve_options)?;
-            let kafka =
-                gateway.clone().map(|gateway| host.bind_gateway(gateway, &options)).transpose()?;
-            let api = args.api.options().map(|api| host.start_api(api)).transpose()?;
-            let halt = serve(&mut host, &options, kafka, api, stop.as_mut(), output).await?;
+            let mut shell = Shell::open(&config)?;
+            let halt = serve(&mut shell, &config, stop.as_mut(), output).await?;
             let restarts = halt.reason == "identity_clash"
                 && rejoins < REJOINS_MAX
                 && !is_stopping.get()
-                && host.prepare_rejoin(&options).await? == Rejoin::Restart;
+                && shell.refused_node().prepare_rejoin(&config).await? == Rejoin::Restart;
             anyhow::Ok((!restarts).then_some(halt))
         })?;
         match ended {
@@ -367,26 +372,24 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
 
 /// Runs one incarnation until it halts.
 async fn serve(
-    host: &mut Host,
-    options: &HostOptions,
-    kafka: Option<String>,
-    api: Option<SocketAddr>,
+    shell: &mut Shell,
+    config: &Config,
     stop: impl Future<Output = ()>,
     output: Output,
 ) -> Result<Halt> {
-    output.say(&format!("log disk: {}", host.disk_info()));
-    if let Some(Place { cluster: name, node, .. }) = &options.place {
-        let at = host.address()?;
+    output.say(&format!("log disk: {}", shell.disk_info()));
+    if let Some(Place { cluster: name, node, .. }) = &config.place {
+        let at = shell.address()?;
         output.say(&format!("{node} of cluster {name:?} at {at}: waiting for an epoch"));
     }
-    let http = host.http_address();
+    let Listeners { http, has_http_tls, kafka, api } = shell.listeners();
     if let Some(http) = http {
-        let scheme = if host.has_http_tls() { "https" } else { "http" };
+        let scheme = if has_http_tls { "https" } else { "http" };
         output.say(&format!("{scheme}://{http}: / /livez /readyz /status /metrics"));
         tracing::info!(%http, "serving health and metrics");
     }
     let serving = |address: &str| {
-        let (directory, place) = (&options.directory, options.place.as_ref());
+        let (directory, place) = (&config.directory, config.place.as_ref());
         let bound = place.map_or(Ok(()), |place| belong_to(directory, &place.cluster));
         for error in
             [bound, publish_address(directory, address)].into_iter().filter_map(Result::err)
@@ -395,11 +398,11 @@ async fn serve(
         }
         announce(address.to_owned(), http, kafka, api, output);
     };
-    let halt = host.run_until_halt(Box::pin(stop), Box::new(serving)).await;
+    let halt = shell.run(Box::pin(stop), Box::new(serving)).await;
     // Kept under another name, so that the next start needs no space for it.
     let _ = std::fs::rename(
-        options.directory.join(ADDRESS_FILE),
-        options.directory.join(OLD_ADDRESS_FILE),
+        config.directory.join(ADDRESS_FILE),
+        config.directory.join(OLD_ADDRESS_FILE),
     );
     Ok(halt)
 }

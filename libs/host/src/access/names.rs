@@ -101,8 +101,8 @@ impl Lookups {
         let _ended = self.requests.try_send(wanted);
     }
 
-    pub(crate) async fn response(&mut self) -> Option<Result<Names, String>> {
-        self.responses.recv().await
+    pub(crate) const fn responses(&mut self) -> &mut mpsc::Receiver<Result<Names, String>> {
+        &mut self.responses
     }
 }
 

@@ -1,4 +1,4 @@
-//! Starts the node's API listener.
+//! The service of `--api`: connects the listener to the policy and the cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,12 +6,15 @@ use std::sync::Arc;
 use anyhow::Result;
 use api::Gateway;
 use cli_support::exit::Failure;
+use common::Knobs;
 use rustls::ServerConfig;
 
-use super::Host;
+use super::credentials::Credentials;
 use super::network::raise_open_files_limit;
+use super::service::{ListenerTls, Service};
 use crate::access::ApiAuthenticator;
 use crate::http::listener::{Acceptor, Listener};
+use crate::own_client::OwnClient;
 
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 4096;
@@ -29,13 +32,21 @@ pub struct ApiOptions {
     pub allows_insecure: bool,
 }
 
-impl Host {
-    /// Returns the bound address.
-    #[doc(hidden)]
-    pub fn start_api(&mut self, options: ApiOptions) -> Result<SocketAddr> {
-        let (ApiOptions { listen, uses_tls, allows_insecure }, access) =
-            (options, self.access().cloned());
-        let is_secure = uses_tls && (access.is_some() || self.tls.client_ca.is_some());
+pub(super) struct Api {
+    listener: Listener,
+    has_policy: bool,
+}
+
+impl Api {
+    pub(super) fn start(
+        options: ApiOptions,
+        mut knobs: Knobs,
+        credentials: &Credentials,
+        client: &OwnClient,
+    ) -> Result<Self> {
+        let ApiOptions { listen, uses_tls, allows_insecure } = options;
+        let access = credentials.access().cloned();
+        let is_secure = uses_tls && (access.is_some() || credentials.tls().client_ca.is_some());
         if !is_secure && !allows_insecure && !listen.ip().to_canonical().is_loopback() {
             let what = format!(
                 "api_insecure: {listen} is not a loopback address; use --api-tls with --policy or \
@@ -45,14 +56,14 @@ impl Host {
         }
         // With a policy, a client without a certificate can log in, or is anonymous.
         let tls = uses_tls.then(|| match access {
-            Some(_) => self.tls.tcp_config_with_optional_client_auth(),
-            None => self.tls.tcp_config(),
+            Some(_) => credentials.tls().tcp_config_with_optional_client_auth(),
+            None => credentials.tls().tcp_config(),
         });
         let tls = tls.transpose()?.as_ref().map(with_alpn);
-        let mut knobs = self.knobs.clone();
+
         knobs.pull_bytes_max = knobs.pull_bytes_max.min(PULL_BYTES_MAX);
         let service = Arc::new(api_listener::Service::new(&knobs)?);
-        let cluster = self.own_client.with_knobs(knobs);
+        let cluster = client.with_knobs(knobs);
         let unconnected = service.clone();
         let connect = async move {
             let database = cluster.database(Gateway::limits(cluster.knobs())).await;
@@ -65,13 +76,24 @@ impl Host {
         };
         let connections_max = CONNECTIONS_MAX.min(raise_open_files_limit() / 8);
         let acceptor =
-            Acceptor::new(tls, self.revocation.clone(), connections_max, Box::new(serve));
+            Acceptor::new(tls, credentials.revocation().clone(), connections_max, Box::new(serve));
         let listener = Listener::start("api", listen, acceptor, Box::pin(connect))?;
-        Ok(self.api.insert(listener).address())
+        Ok(Self { listener, has_policy: credentials.access().is_some() })
+    }
+
+    pub(super) const fn address(&self) -> SocketAddr {
+        self.listener.address()
     }
 }
 
-pub(super) fn with_alpn(tls: &ServerConfig) -> Arc<ServerConfig> {
+impl Service for Api {
+    fn replace_tls(&mut self, tls: &ListenerTls) {
+        let tls = if self.has_policy { &tls.optional_client_auth } else { &tls.strict };
+        self.listener.replace_tls(with_alpn(tls));
+    }
+}
+
+fn with_alpn(tls: &ServerConfig) -> Arc<ServerConfig> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     tls.into()

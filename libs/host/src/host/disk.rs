@@ -8,6 +8,7 @@ use anyhow::Result;
 use common::Halt;
 use common::disk::{DiskCompletion, DiskRequest};
 use logserver::driver::{Driver, Options};
+use status::Status;
 use tokio::sync::Notify;
 
 /// Requests that wait for room in the driver: far more than the roles make at once.
@@ -17,6 +18,8 @@ pub(super) struct Disk {
     driver: Driver,
     wake: Arc<Notify>,
     waiting: VecDeque<DiskRequest>,
+    /// Newest first.
+    completions: Vec<DiskCompletion>,
 }
 
 impl Disk {
@@ -25,7 +28,7 @@ impl Disk {
         let wake = Arc::new(Notify::new());
         let notifier = Arc::clone(&wake);
         let driver = Driver::open(log, options, Arc::new(move || notifier.notify_one()))?;
-        Ok(Self { driver, wake, waiting: VecDeque::new() })
+        Ok(Self { driver, wake, waiting: VecDeque::new(), completions: Vec::new() })
     }
 
     pub(super) const fn driver(&self) -> &Driver {
@@ -44,9 +47,16 @@ impl Disk {
     }
 
     /// Takes the completions, and submits the requests for which that makes room.
-    pub(super) fn drain(&mut self, completions: &mut Vec<DiskCompletion>) -> Result<(), Halt> {
-        self.driver.drain(completions);
+    pub(super) fn drain(&mut self) -> Result<(), Halt> {
+        assert!(self.completions.is_empty(), "earlier completions were not handled");
+        self.driver.drain(&mut self.completions);
+        self.completions.reverse();
         self.submit_waiting()
+    }
+
+    /// The oldest completion of the last [`Disk::drain`].
+    pub(super) fn next_completion(&mut self) -> Option<DiskCompletion> {
+        self.completions.pop()
     }
 
     pub(super) fn check_alive(&self) -> Result<(), Halt> {
@@ -57,6 +67,20 @@ impl Disk {
             reason: "disk_driver_ended",
             detail: "a disk I/O thread has stopped".to_owned(),
         })
+    }
+
+    pub(super) fn report(&self, status: &mut Status) {
+        let stats = self.driver.stats();
+        let disk = &mut status.disk;
+        disk.engine = self.driver.info().to_string();
+        disk.flushes = stats.flushes;
+        disk.writes = stats.writes;
+        disk.bytes_written = stats.bytes_written;
+        disk.reads = stats.reads;
+        disk.bytes_read = stats.bytes_read;
+        disk.log.flushes = stats.log.flushes;
+        disk.log.kernel_writes = stats.log.kernel_writes;
+        disk.log.bytes_written = stats.log.bytes_written;
     }
 
     fn submit_waiting(&mut self) -> Result<(), Halt> {

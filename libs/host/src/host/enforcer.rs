@@ -25,13 +25,16 @@ use anyhow::{Context, Result};
 use client::Enforced;
 use client::async_client::{Client, Tidied};
 use common::retention::{Expiry, Retention};
-use common::{NodeId, StreamId, Version};
+use common::{Halt, NodeId, StreamId, Version};
+use status::Status;
 use tokio::sync::watch;
 
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
+use super::config::Config;
 use super::groups::Groups;
 use super::purge::Purge;
+use super::service::Service;
 use super::tables;
 use crate::clock::elapsed_ms;
 use crate::own_client::OwnClient;
@@ -47,22 +50,22 @@ const TIDY_STEPS_MAX: usize = 64;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The settings of the enforcer.
-pub(super) struct EnforcerOptions {
-    pub(super) node: NodeId,
-    pub(super) cluster: OwnClient,
+struct EnforcerOptions {
+    node: NodeId,
+    cluster: OwnClient,
     /// Between two passes.
-    pub(super) pass: Duration,
-    pub(super) pull_streams_max: u64,
+    pass: Duration,
+    pull_streams_max: u64,
     /// With an archive, its grace period.
-    pub(super) compaction_lag_max: Option<Duration>,
-    pub(super) ages: AgesFile,
-    pub(super) audit: AuditRetention,
+    compaction_lag_max: Option<Duration>,
+    ages: AgesFile,
+    audit: AuditRetention,
 }
 
-/// The thread. Dropping it ends it, whatever it does.
-pub(super) struct EnforcerThread {
-    report: Arc<Mutex<Report>>,
-    _worker: Worker,
+pub(super) struct Enforcer {
+    /// The thread takes them when the first epoch serves.
+    options: Option<EnforcerOptions>,
+    running: Option<(Arc<Mutex<Report>>, Worker)>,
 }
 
 /// What the last pass found.
@@ -72,19 +75,39 @@ struct Report {
     last_pass: Option<Instant>,
 }
 
-impl EnforcerThread {
-    /// Starts it.
-    pub(super) fn start(options: EnforcerOptions) -> Result<Self> {
-        let report = Arc::new(Mutex::new(Report::default()));
+impl Enforcer {
+    pub(super) fn new(node: NodeId, config: &Config, ages: AgesFile, cluster: OwnClient) -> Self {
+        let options = EnforcerOptions {
+            node,
+            cluster,
+            pass: config.retention_pass,
+            pull_streams_max: config.knobs.pull_streams_max,
+            compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
+            ages,
+            audit: AuditRetention::new(node, &config.knobs),
+        };
+        Self { options: Some(options), running: None }
+    }
+}
+
+impl Service for Enforcer {
+    fn serve(&mut self) -> Result<(), Halt> {
+        let options = self.options.take().expect("the enforcer is started once");
+        let report = Arc::<Mutex<Report>>::default();
         let shared = Arc::clone(&report);
-        let _worker = Worker::start("retention", async move || keep(&options, &shared).await)?;
-        Ok(Self { report, _worker })
+        match Worker::start("retention", async move || keep(&options, &shared).await) {
+            Ok(worker) => self.running = Some((report, worker)),
+            Err(error) => tracing::error!("retention is not enforced: {error:#}"),
+        }
+        Ok(())
     }
 
-    /// For the status.
-    pub(super) fn report(&self) -> status::Retention {
-        let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
-        status::Retention { last_pass_ms: report.last_pass.map(elapsed_ms), ..report.found.clone() }
+    fn report(&self, status: &mut Status) {
+        let Some((report, _)) = &self.running else { return };
+        with(report, |report| {
+            report.found.last_pass_ms = report.last_pass.map(elapsed_ms);
+            status.retention = Some(report.found.clone());
+        });
     }
 }
 

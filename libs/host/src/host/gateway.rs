@@ -7,11 +7,15 @@ use anyhow::{Context, Result};
 use cli_support::exit::Failure;
 use common::Halt;
 use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Policy, Users};
+use status::Status;
 
 use super::ages::AgesFile;
-use super::network::raise_open_files_limit;
-use super::{Host, HostOptions};
+use super::config::Config;
+use super::credentials::Credentials;
+use super::network::{Network, raise_open_files_limit};
+use super::service::{ListenerTls, Service};
 use crate::access::KafkaAdmission;
+use crate::own_client::OwnClient;
 
 /// What `millrace serve` was told about the gateway.
 #[derive(Clone)]
@@ -28,11 +32,29 @@ pub struct GatewayOptions {
     pub allows_insecure: bool,
 }
 
-impl Host {
-    /// Returns the advertised address.
-    pub fn bind_gateway(&mut self, gateway: GatewayOptions, host: &HostOptions) -> Result<String> {
+pub(super) struct Gateway {
+    address: SocketAddr,
+    advertised: String,
+    admission: Arc<KafkaAdmission>,
+    state: State,
+}
+
+enum State {
+    Bound(Bound, Options),
+    Serving(Listener),
+    Failed,
+}
+
+impl Gateway {
+    pub(super) fn bind(
+        gateway: GatewayOptions,
+        host: &Config,
+        credentials: &Credentials,
+        network: &Network,
+        client: &OwnClient,
+    ) -> Result<Self> {
         let GatewayOptions { listen, mut config, uses_tls, users, allows_insecure } = gateway;
-        let is_secure = uses_tls && (users.is_some() || self.tls.client_ca.is_some());
+        let is_secure = uses_tls && (users.is_some() || credentials.tls().client_ca.is_some());
         if !is_secure && !allows_insecure && !listen.ip().is_loopback() {
             let what = format!(
                 "kafka_insecure: {listen} is not a loopback address; use --kafka-tls with --kafka-users or \
@@ -41,8 +63,9 @@ impl Host {
             return Err(Failure::usage(what).into());
         }
         let socket = Bound::new(listen).with_context(|| format!("kafka_address: {listen}"))?;
+        let address = socket.address()?;
         if config.port == 0 {
-            config.port = socket.address()?.port();
+            config.port = address.port();
         }
         if let Some(place) = &host.place {
             let too_large =
@@ -50,8 +73,8 @@ impl Host {
             config.broker_id = place.node.0.try_into().map_err(too_large)?;
             config.cluster_id.clone_from(&place.cluster);
         }
-        let mut cluster = self.own_client.with_knobs(host.knobs.clone()).settings();
-        if self.is_native_address(socket.address()?) {
+        let mut cluster = client.with_knobs(host.knobs.clone()).settings();
+        if network.is_native_address(address) {
             // Over TCP, the gateway would dial itself and wait for the timeout.
             let known = cluster.1.known.iter_mut().map(|known| &mut known.address);
             cluster.0.iter_mut().chain(known).for_each(|address| address.insert_str(0, "quic://"));
@@ -62,44 +85,58 @@ impl Host {
             Ok(ip) => SocketAddr::new(ip, config.port).to_string(),
             Err(_) => format!("{}:{}", config.host, config.port),
         };
-        let tls = uses_tls.then(|| self.tls.tcp_config()).transpose()?.map(Arc::new);
+        let tls = uses_tls.then(|| credentials.tls().tcp_config()).transpose()?.map(Arc::new);
         let options = Options { config, cluster, tls, users, connections_max: connections_max() };
-        self.bound_gateway = Some((socket, options));
-        Ok(advertised)
-    }
-
-    /// Has no effect on a gateway without TLS.
-    pub(super) fn replace_kafka_tls(&mut self, tls: Arc<rustls::ServerConfig>) {
-        if let Some((_, Options { tls: Some(current), .. })) = &mut self.bound_gateway {
-            *current = tls;
-        } else if let Some(gateway) = &self.gateway {
-            gateway.replace_tls(tls);
-        }
-    }
-
-    /// Has no effect on a gateway without SASL.
-    pub(super) fn replace_kafka_users(&mut self, users: Users) {
-        if let Some((_, Options { users: Some(current), .. })) = &mut self.bound_gateway {
-            *current = users;
-        } else if let Some(gateway) = &self.gateway {
-            gateway.replace_users(users);
-        }
-    }
-
-    pub(super) fn start_gateway(&mut self) {
-        let Some((socket, options)) = self.bound_gateway.take() else { return };
-        let access = self.access().cloned();
-        let policy = access.clone().map(|access| Arc::new(access) as Arc<dyn Policy>);
         let admission = Arc::new(KafkaAdmission {
-            access,
-            revocation: self.revocation.clone(),
-            pulls_waiting_max: self.knobs.pulls_waiting_max,
+            access: credentials.access().cloned(),
+            revocation: credentials.revocation().clone(),
+            pulls_waiting_max: host.knobs.pulls_waiting_max,
         });
-        match Listener::start_with(socket, options, policy, Some(admission)) {
-            Ok(listener) => self.gateway = Some(listener),
-            Err(error) => {
-                self.halt = Some(Halt { reason: "kafka_address", detail: error.to_string() })
-            }
+        Ok(Self { address, advertised, admission, state: State::Bound(socket, options) })
+    }
+
+    pub(super) const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(super) fn advertised(&self) -> String {
+        self.advertised.clone()
+    }
+}
+
+impl Service for Gateway {
+    fn serve(&mut self) -> Result<(), Halt> {
+        let State::Bound(socket, options) = std::mem::replace(&mut self.state, State::Failed)
+        else {
+            unreachable!("the gateway is started once")
+        };
+        let policy =
+            self.admission.access.clone().map(|access| Arc::new(access) as Arc<dyn Policy>);
+        let listener = Listener::start_with(socket, options, policy, Some(self.admission.clone()))
+            .map_err(|error| Halt { reason: "kafka_address", detail: error.to_string() })?;
+        self.state = State::Serving(listener);
+        Ok(())
+    }
+
+    fn replace_tls(&mut self, tls: &ListenerTls) {
+        match &mut self.state {
+            State::Bound(_, Options { tls: Some(current), .. }) => *current = tls.strict.clone(),
+            State::Serving(listener) => listener.replace_tls(tls.strict.clone()),
+            _ => {}
+        }
+    }
+
+    fn replace_users(&mut self, users: &Users) {
+        match &mut self.state {
+            State::Bound(_, Options { users: Some(current), .. }) => *current = users.clone(),
+            State::Serving(listener) => listener.replace_users(users.clone()),
+            _ => {}
+        }
+    }
+
+    fn report(&self, status: &mut Status) {
+        if let State::Serving(listener) = &self.state {
+            status.kafka = Some(listener.status().into());
         }
     }
 }

@@ -8,18 +8,20 @@
 //! A held message can be overtaken, as on a network. The protocol allows for that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::task::Context;
 
-use anyhow::Result;
 use common::message::Pulled;
 use common::transaction::{self, request_bytes};
 use common::transport::{CloseCode, Connection, ConnectionId};
 use common::wire::Envelope;
 use common::{Code, Message, Refusal, StreamId};
 
-use super::Host;
+use super::machine::Machine;
+use super::mesh::Mesh;
+use super::peers::Peers;
+use super::service::{Service, ServiceEvent, receive};
 use super::throttle::Inbound;
 use crate::access::{self, Access, Caller, Denied, Lookups, Names, Principal, Protocol, Verdict};
-use crate::own_client::OwnClient;
 
 /// Once this many bytes are held, further messages are refused as `overloaded`.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -30,10 +32,12 @@ const MESSAGE_BYTES: usize = 1024;
 const STREAM_BYTES: usize = 32;
 const RETRY_AFTER_MS: u32 = 100;
 
+/// Whether the catalog could be read.
+pub(super) type Lookup = Result<(), String>;
+
 pub(super) struct Guard {
     access: Access,
     names: Names,
-    lookups: Lookups,
     /// In the order of arrival.
     held: Vec<(ConnectionId, Envelope)>,
     held_bytes: usize,
@@ -45,17 +49,16 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn start(access: &Access, own_client: OwnClient) -> Result<Self> {
-        Ok(Self {
+    pub(super) fn new(access: &Access) -> Self {
+        Self {
             access: access.clone(),
             names: Names::default(),
-            lookups: Lookups::start(own_client)?,
             held: Vec::new(),
             held_bytes: 0,
             held_bytes_by_connection: BTreeMap::new(),
             wanted: BTreeSet::new(),
             covered_count: None,
-        })
+        }
     }
 
     pub(super) fn check_pulled(&self, caller: &Caller, pulled: &Pulled) -> Result<(), Refusal> {
@@ -85,27 +88,39 @@ impl Guard {
         Ok(())
     }
 
-    fn start_lookup(&mut self) {
+    /// Returns the held messages, each with the lookup's result if that began after the message came.
+    pub(super) fn finish_lookup(
+        &mut self,
+        found: Result<Names, String>,
+    ) -> Vec<(ConnectionId, Envelope, Option<Lookup>)> {
+        let lookup = found.map(|names| self.names.merge(names));
+        let covered_count = self.covered_count.take().expect("a lookup was running");
+        self.held_bytes = 0;
+        self.held_bytes_by_connection.clear();
+        self.wanted.clear();
+        let result = |index| (index < covered_count).then(|| lookup.clone());
+        let held = std::mem::take(&mut self.held).into_iter().enumerate();
+        held.map(|(index, (id, envelope))| (id, envelope, result(index))).collect()
+    }
+
+    /// One lookup runs at a time.
+    pub(super) fn start_lookup(&mut self, lookups: &Lookups) {
         if self.covered_count.is_none() && !self.held.is_empty() {
             self.covered_count = Some(self.held.len());
-            self.lookups.ask(std::mem::take(&mut self.wanted));
+            lookups.ask(std::mem::take(&mut self.wanted));
         }
     }
 }
 
-/// The result of the running lookup; never, if there is none.
-pub(super) async fn next_names(guard: &mut Option<Guard>) -> Result<Names, String> {
-    if let Some(guard) = guard
-        && let Some(names) = guard.lookups.response().await
-    {
-        return names;
+impl Service for Lookups {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {
+        receive(self.responses(), cx).map(ServiceEvent::Names)
     }
-    std::future::pending().await
 }
 
-impl Host {
+impl Peers {
     pub(super) fn access(&self) -> Option<&Access> {
-        self.peers.guard.as_ref().map(|guard| &guard.access)
+        self.guard.as_ref().map(|guard| &guard.access)
     }
 
     /// `None` if the connection is exempt: there is no policy, or its certificate is a node's.
@@ -121,10 +136,10 @@ impl Host {
     }
 
     /// Tells the policy who the members are. A new one may have connected before this node knew of it.
-    pub(super) fn recognize_members(&mut self) {
-        let Some((access, mesh)) = self.access().cloned().zip(self.mesh.as_ref()) else { return };
+    pub(super) fn recognize_members(&mut self, mesh: Option<&Mesh>) {
+        let Some((access, mesh)) = self.access().cloned().zip(mesh) else { return };
         access.set_members(mesh.tls_names());
-        for known in self.peers.all_mut() {
+        for known in self.all_mut() {
             if known.caller.as_ref().is_some_and(|caller| caller.principal == Principal::Joining)
                 && access.identify(&known.connection.peer_certificates()) == Principal::Node
             {
@@ -139,55 +154,30 @@ impl Host {
         connection.close(CloseCode::refusal(Code::NotVouched), &refusal.detail);
     }
 
-    /// Dispatches, refuses or holds a message of a connection that has a [`Caller`].
-    pub(super) fn authorize(&mut self, id: ConnectionId, envelope: Envelope) {
-        self.judge(id, envelope, None);
-        if let Some(guard) = &mut self.peers.guard {
-            guard.start_lookup();
-        }
-    }
-
-    pub(super) fn handle_names(&mut self, found: Result<Names, String>) {
-        let guard = self.peers.guard.as_mut().expect("only a guard looks names up");
-        let failure = found.map(|names| guard.names.merge(names));
-        let covered_count = guard.covered_count.take().expect("a lookup was running");
-        guard.held_bytes = 0;
-        guard.held_bytes_by_connection.clear();
-        guard.wanted.clear();
-        for (index, (id, envelope)) in std::mem::take(&mut guard.held).into_iter().enumerate() {
-            self.judge(id, envelope, (index < covered_count).then_some(&failure));
-        }
-        if let Some(guard) = &mut self.peers.guard {
-            guard.start_lookup();
-        }
-    }
-
-    /// `lookup` is the result of one that began after the message came.
-    fn judge(
+    /// Checks a message of a connection that has a [`Caller`], and returns what to dispatch, if anything.
+    pub(super) fn judge(
         &mut self,
         id: ConnectionId,
         mut envelope: Envelope,
-        lookup: Option<&Result<(), String>>,
-    ) {
+        lookup: Option<Lookup>,
+        machine: &Machine,
+    ) -> Option<Envelope> {
         // The connection may have closed while the message was held.
-        let Some(caller) = self.peers.get(id).and_then(|known| known.caller.as_ref()) else {
-            return;
-        };
-        let guard = self.peers.guard.as_ref().expect("only a policy makes callers");
+        let caller = self.get(id)?.caller.as_ref()?;
+        let guard = self.guard.as_ref().expect("only a policy makes callers");
         let grants = guard.access.grants(&caller.principal);
         let refusal =
             match (access::check_message(&grants, &guard.names, &envelope.message), lookup) {
                 (Verdict::Allowed, _) => {
-                    let throttle = self.peers.throttle(id).expect("each caller has one");
-                    match throttle.handle_request(&mut envelope, &self.knobs) {
-                        Inbound::Dispatch => return self.dispatch(id, envelope),
-                        Inbound::Ignore => return,
+                    let throttle = self.throttle(id).expect("each caller has one");
+                    match throttle.handle_request(&mut envelope, machine.knobs()) {
+                        Inbound::Dispatch => return Some(envelope),
+                        Inbound::Ignore => return None,
                         Inbound::Refuse(refusal) => refusal,
                     }
                 }
                 (Verdict::Denied(_), _)
-                    if caller.principal == Principal::Joining
-                        && self.node.serving_epoch().is_none() =>
+                    if caller.principal == Principal::Joining && !machine.is_serving() =>
                 {
                     let detail = "this node may not know all members yet";
                     Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
@@ -203,11 +193,12 @@ impl Host {
                     Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
                 }
                 (Verdict::NeedsNames(streams), None) => {
-                    let guard = self.peers.guard.as_mut().expect("it was just used");
+                    let guard = self.guard.as_mut().expect("it was just used");
                     match guard.reserve(id, held_bytes(&envelope.message, streams.len())) {
                         Ok(()) => {
                             guard.wanted.extend(streams);
-                            return guard.held.push((id, envelope));
+                            guard.held.push((id, envelope));
+                            return None;
                         }
                         Err(refusal) => refusal,
                     }
@@ -216,11 +207,12 @@ impl Host {
         match (&envelope.message, envelope.message.commit_request()) {
             (_, Some(request)) => {
                 let message = transaction::refused(request, &refusal).into();
-                self.dispatch(id, Envelope { message, ..envelope });
+                return Some(Envelope { message, ..envelope });
             }
             (Message::Refused(_), _) => {}
             (other, _) => self.refuse(envelope.from, node::request_of(other), refusal),
         }
+        None
     }
 }
 

@@ -11,10 +11,8 @@ use common::{Endpoint, Epoch, Incarnation, NodeId, Note, RequestId, Role};
 use status::Status;
 use tokio::sync::watch;
 
-use super::{Host, HostOptions, ServeOptions};
 use crate::health::{Events, History, Overview};
-use crate::http::page::{Exposure, Page, Snapshot};
-use crate::own_client::OwnClient;
+use crate::http::page::Snapshot;
 
 /// Marks a node's status request as one for the summary. An older release responds with its full status.
 pub(super) const SUMMARY_REQUEST: RequestId = RequestId(1);
@@ -22,6 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Nodes that one tick asks. A cluster of more than 17 nodes is polled less often than each [`INTERVAL`].
 const POLLS_PER_TICK_MAX: usize = 4;
 
+#[derive(Default)]
 pub(super) struct Monitor {
     /// The latest summary of each other node.
     heard: BTreeMap<String, Arc<Status>>,
@@ -35,37 +34,11 @@ pub(super) struct Monitor {
     events: Events,
     history: History,
     snapshots: watch::Sender<Option<Arc<Snapshot>>>,
-    page: Arc<Page>,
 }
 
 impl Monitor {
-    pub(super) fn new(options: &HostOptions, serve: &ServeOptions, own_client: &OwnClient) -> Self {
-        let (snapshots, receiver) = watch::channel(None);
-        // A policy has checked the request before it reaches the page.
-        let exposure = if serve.http_records || serve.access.is_some() {
-            Exposure::Everyone
-        } else if !options.http.is_some_and(|listen| listen.ip().is_loopback()) {
-            Exposure::Nobody("--http is not a loopback address")
-        } else if options.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some()) {
-            Exposure::Nobody("clients need a certificate (--tls-client-ca)")
-        } else {
-            Exposure::LocalRequests
-        };
-        Self {
-            heard: BTreeMap::new(),
-            polled: BTreeMap::new(),
-            encoded: None,
-            sampled: None,
-            is_outdated: false,
-            events: Events::default(),
-            history: History::default(),
-            snapshots,
-            page: Page::new(receiver, own_client.another(), exposure),
-        }
-    }
-
-    pub(super) fn routes(&self) -> axum::Router {
-        self.page.routes()
+    pub(super) fn snapshots(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        self.snapshots.subscribe()
     }
 
     /// A new epoch is observed at the next tick, so that short ones are seen too.
@@ -90,6 +63,43 @@ impl Monitor {
         Overview::new(status, &self.heard)
     }
 
+    /// Whether it is time for [`Monitor::observe`].
+    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+        std::mem::take(&mut self.is_outdated) || is_due(self.sampled, now)
+    }
+
+    pub(super) fn observe(&mut self, now: Instant, cluster: Overview) {
+        let health = cluster.health();
+        self.take_links(&cluster.own);
+        self.encoded = Some(cluster.own.to_summary_json().to_string());
+        for event in self.events.observe(&cluster, &health) {
+            event.log();
+        }
+        if is_due(self.sampled, now) {
+            self.sampled = Some(now);
+            self.history.sample(&cluster);
+        }
+        let snapshot = Snapshot { taken: now, cluster, health, samples: self.history.samples() };
+        self.snapshots.send_replace(Some(Arc::new(snapshot)));
+    }
+
+    /// The requests for summaries that are due.
+    pub(super) fn polls(&mut self, now: Instant, from: Endpoint) -> impl Iterator<Item = Envelope> {
+        self.take_due_polls(now).into_iter().map(move |node| Envelope {
+            from,
+            to: Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Node },
+            epoch: Epoch::ZERO,
+            message: message::Status { request: SUMMARY_REQUEST }.into(),
+        })
+    }
+
+    pub(super) fn handle_summary(&mut self, from: NodeId, reply: &StatusReply) {
+        match Status::parse(&reply.json) {
+            Ok(summary) => drop(self.heard.insert(from.to_string(), Arc::new(summary))),
+            Err(error) => tracing::debug!(%from, %error, "cannot read a node's summary"),
+        }
+    }
+
     fn take_links(&mut self, own: &Status) {
         let up = own.links().iter().filter(|link| link.is_up());
         let ids = up.filter_map(|link| link.node.strip_prefix('n')?.parse().ok()).map(NodeId);
@@ -103,49 +113,6 @@ impl Monitor {
         due.truncate(POLLS_PER_TICK_MAX);
         due.iter_mut().for_each(|(_, at)| **at = Some(now));
         due.into_iter().map(|(node, _)| *node).collect()
-    }
-}
-
-impl Host {
-    pub(super) fn monitor_tick(&mut self, now: Instant) {
-        if std::mem::take(&mut self.monitor.is_outdated) || is_due(self.monitor.sampled, now) {
-            self.observe(now);
-        }
-        let from = self.node.peer().endpoint(Role::Node);
-        for node in self.monitor.take_due_polls(now) {
-            let to = Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Node };
-            let message = message::Status { request: SUMMARY_REQUEST }.into();
-            self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
-        }
-    }
-
-    /// Takes another node's response to a poll for its summary, or for readiness.
-    pub(super) fn handle_status_reply(&mut self, from: NodeId, reply: &StatusReply) {
-        if reply.request != SUMMARY_REQUEST {
-            return self.readiness.handle_reply(self.now(), reply);
-        }
-        match Status::parse(&reply.json) {
-            Ok(summary) => drop(self.monitor.heard.insert(from.to_string(), Arc::new(summary))),
-            Err(error) => tracing::debug!(%from, %error, "cannot read a node's summary"),
-        }
-    }
-
-    pub(super) fn observe(&mut self, now: Instant) {
-        let report = self.local_report();
-        let cluster = self.monitor.overview(report);
-        self.archive.iter().for_each(|archive| archive.note_nodes(&cluster));
-        let (monitor, health) = (&mut self.monitor, cluster.health());
-        monitor.take_links(&cluster.own);
-        monitor.encoded = Some(cluster.own.to_summary_json().to_string());
-        for event in monitor.events.observe(&cluster, &health) {
-            event.log();
-        }
-        if is_due(monitor.sampled, now) {
-            monitor.sampled = Some(now);
-            monitor.history.sample(&cluster);
-        }
-        let snapshot = Snapshot { taken: now, cluster, health, samples: monitor.history.samples() };
-        monitor.snapshots.send_replace(Some(Arc::new(snapshot)));
     }
 }
 

@@ -2,16 +2,23 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
+use std::time::Duration;
 
-use common::transport::{BindError, NetworkThreads, QuicEndpoint, Transport};
+use anyhow::{Context, Result};
+use common::transport::{self, BindError, Event, NetworkThreads, QuicEndpoint, Transport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use status::Status;
+use tokio::sync::mpsc;
 
-use super::Host;
+use super::config::Config;
+use super::credentials::Certificates;
 
 /// The default of `serve --connections-max`.
 pub const CONNECTIONS_MAX: u32 = 8192;
 /// The lowest connection limit that can be set.
 pub const CONNECTIONS_MIN: u32 = 128;
+/// How long one dial of a node takes at most. A node that starts meanwhile is not heard before the next.
+pub(super) const NODE_DIAL_DEADLINE: Duration = Duration::from_secs(1);
 /// Cores left to the node's loop and the log's thread.
 const RESERVED_CORES: usize = 2;
 /// More threads than this would wait for the loop.
@@ -49,7 +56,7 @@ impl Default for NetworkOptions {
 
 impl NetworkOptions {
     /// Nodes on TCP cannot fall back to QUIC, so the connections kept for them need file descriptors too.
-    pub(super) fn within_open_files(mut self) -> Self {
+    fn within_open_files(mut self) -> Self {
         if self.node_transport == Transport::Tcp {
             let sockets_max = raise_open_files_limit() / 4;
             self.connections_max =
@@ -59,7 +66,7 @@ impl NetworkOptions {
     }
 
     /// Calls `bind` until the port that the system picks for UDP is also free for TCP.
-    pub(super) fn bind<T>(
+    fn bind<T>(
         &self,
         listen: SocketAddr,
         bind: impl Fn() -> Result<(QuicEndpoint, T), BindError>,
@@ -80,7 +87,7 @@ impl NetworkOptions {
             .unwrap_or_else(|| (spare_cores() / CORES_PER_PROXY_THREAD).min(DEFAULT_THREADS_MAX))
     }
 
-    pub(super) fn start_threads(&self, endpoint: &QuicEndpoint) -> std::io::Result<NetworkThreads> {
+    fn start_threads(&self, endpoint: &QuicEndpoint) -> std::io::Result<NetworkThreads> {
         let default = spare_cores().min(DEFAULT_THREADS_MAX);
         let threads = NetworkThreads::start(self.threads.unwrap_or(default))?;
         endpoint.use_threads(&threads);
@@ -88,15 +95,57 @@ impl NetworkOptions {
     }
 }
 
-impl Host {
+/// The endpoint for clients and nodes, with its threads.
+pub(super) struct Network {
+    endpoint: QuicEndpoint,
+    pub(super) events: mpsc::Receiver<Event>,
+    threads: NetworkThreads,
+    options: NetworkOptions,
+    /// The node's address in its cluster's configuration.
+    advertised: Option<String>,
+}
+
+impl Network {
+    pub(super) fn bind(config: &Config, tls: &Certificates) -> Result<Self> {
+        let options = config.network.within_open_files();
+        let place = config.place.as_ref();
+        let mut limits =
+            transport::Options { connections_max: options.connections_max, ..Default::default() };
+        if place.is_some() {
+            limits.attempt_deadline = NODE_DIAL_DEADLINE;
+        }
+        let dialing = tls.dialing.as_ref();
+        let bind = || QuicEndpoint::server(config.listen, &tls.accepting, dialing, limits.clone());
+        let (endpoint, events) = options.bind(config.listen, bind)?;
+        let threads = options.start_threads(&endpoint).context("network threads")?;
+        let advertised = place.and_then(|place| Some(place.known(place.node)?.address.clone()));
+        Ok(Self { endpoint, events, threads, options, advertised })
+    }
+
+    pub(super) const fn endpoint(&self) -> &QuicEndpoint {
+        &self.endpoint
+    }
+
+    pub(super) const fn options(&self) -> &NetworkOptions {
+        &self.options
+    }
+
+    pub(super) fn address(&self) -> std::io::Result<String> {
+        self.advertised.clone().map_or_else(|| Ok(self.endpoint.local_addr()?.to_string()), Ok)
+    }
+
+    pub(super) fn report(&self, status: &mut Status) {
+        status.network.connections_max = self.options.connections_max;
+        status.network.threads = self.threads.count();
+    }
+
     /// Binds after HTTP and Kafka, which may have been given the same port number. A port that is taken is no
     /// reason to stop, because clients fall back to QUIC.
-    pub(super) fn listen_on_tcp(&self) {
-        if !self.network.listens_on_tcp {
+    pub(super) fn listen_on_tcp(&self, kafka: Option<SocketAddr>) {
+        if !self.options.listens_on_tcp {
             return;
         }
         // The gateway's socket does not listen yet, so the bind would succeed and take its port.
-        let kafka = self.bound_gateway.as_ref().and_then(|(socket, _)| socket.address().ok());
         if kafka.is_some_and(|kafka| self.is_native_address(kafka)) {
             return tracing::warn!(
                 code = "tcp_address",
@@ -104,7 +153,7 @@ impl Host {
             );
         }
         // The Kafka gateway may take half of the file descriptors, and the log needs some.
-        let share = if self.bound_gateway.is_some() { 4 } else { 2 };
+        let share = if kafka.is_some() { 4 } else { 2 };
         if let Err(error) = self.endpoint.listen_tcp(raise_open_files_limit() / share) {
             tracing::warn!(
                 code = "tcp_address",

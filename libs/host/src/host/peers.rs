@@ -19,25 +19,18 @@ use std::time::Instant;
 use bytes::Bytes;
 use common::joined::NODE_ID_MAX;
 use common::message::{CommitOutcome, CommitReply, Hello, Refused};
-use common::transport::{
-    CloseCode, CloseReason, Connection, ConnectionId, Event, Lane, SendError, Transport,
-};
-use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN, WireError};
+use common::transport::{CloseCode, Connection, ConnectionId, Lane, SendError, Transport};
+use common::wire::{self, Envelope, PROTOCOL, PROTOCOL_MIN};
 use common::{
-    Code, Endpoint, Epoch, IdScope, Incarnation, Message, NodeId, Peer, Refusal, RequestId, Role,
-    Version,
+    Code, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Refusal, RequestId, Role, Version,
 };
-use node::NodeEvent;
+use status::Status;
 use tokio::task::JoinSet;
 
-use super::Host;
 use super::guard::Guard;
-use super::mesh::is_shutdown;
 use super::throttle::{Outbound, Throttle};
-use crate::access::{Caller, Principal, Revocation};
+use crate::access::{Caller, Revocation};
 
-/// From this protocol on, clients mark the idempotency ids that they generate.
-const GENERATED_IDS_PROTOCOL: u16 = 4;
 /// Answers to pulls that wait to be sent, of all clients together: there may be many on slow links. The
 /// second half is for those that have nothing waiting, so that a few can't take all of it.
 const ANSWERS_BYTES_MAX: usize = 1 << 30;
@@ -157,23 +150,21 @@ impl Peers {
         }
     }
 
-    /// Answers to pulls for which there was no room.
-    pub(super) const fn answers_refused(&self) -> u64 {
-        self.answers_refused
-    }
-
     /// Bytes of answers to pulls that wait to be sent to clients.
-    pub(super) fn answer_bytes(&self) -> usize {
+    fn answer_bytes(&self) -> usize {
         let clients = self.connections.values().filter(|known| known.is_client);
         clients.map(|known| known.connection.queued_bytes(Lane::Pull)).sum()
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.by_peer.len()
+    pub(super) fn report(&self, status: &mut Status) {
+        status.connections = self.by_peer.len();
+        status.network.tcp_connections = self.count_over(Transport::Tcp);
+        status.network.quic_connections = self.count_over(Transport::Quic);
+        status.answers_waiting_bytes = self.answer_bytes();
+        status.counters.answers_refused = self.answers_refused;
     }
 
-    /// Those of [`Peers::count`] that use this transport.
-    pub(super) fn count_over(&self, transport: Transport) -> usize {
+    fn count_over(&self, transport: Transport) -> usize {
         let named = self.connections.values().filter(|known| known.peer.is_some());
         named.filter(|known| known.connection.transport() == transport).count()
     }
@@ -204,6 +195,86 @@ impl Peers {
         {
             oldest.connection.close(CloseCode::PROTOCOL, "timed out waiting for a hello");
         }
+    }
+
+    /// Checks and answers a client's hello. Returns the negotiated protocol, unless it waits or is refused.
+    pub(super) fn admit_client(
+        &mut self,
+        id: ConnectionId,
+        hello: Hello,
+        is_in_cluster: bool,
+    ) -> Option<u16> {
+        if let Some(waiting) = &mut self.waiting_hellos {
+            waiting.insert(id, hello);
+            return None;
+        }
+        let known = self.get(id)?;
+        let connection = known.connection.clone();
+        let Some(protocol) = wire::negotiate(hello.protocol_min, hello.protocol_max) else {
+            let (low, high) = (hello.protocol_min, hello.protocol_max);
+            let why = format!(
+                "the client supports protocols {low} to {high}; this node supports \
+                    {PROTOCOL_MIN} to {PROTOCOL}"
+            );
+            connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
+            return None;
+        };
+        let node = hello.peer.node;
+        // Also a number that no node has yet: one that joins may get it.
+        let is_node = is_in_cluster && node.0 <= NODE_ID_MAX;
+        let is_lie = node == self.me.node || is_node || known.peer.is_some();
+        if is_lie || known.dialed.is_some() || self.by_peer.contains_key(&hello.peer) {
+            connection
+                .close(CloseCode::IDENTITY, "the peer claims an identity that is not its own");
+            return None;
+        }
+        // Roles trust each other: a node says so by another hello, and proves it.
+        if !hello.is_client {
+            connection.close(CloseCode::IDENTITY, "a node must use the node hello");
+            return None;
+        }
+        let clients_max = self.clients_max;
+        if self.client_count() >= clients_max {
+            let why = format!(
+                "the limit of {clients_max} client connections is reached; see --connections-max"
+            );
+            connection.close(CloseCode::refusal(Code::Overloaded), &why);
+            return None;
+        }
+        let caller = self.caller_on(&connection);
+        let account = self
+            .access()
+            .zip(caller.as_ref())
+            .map(|(access, caller)| access.account(&caller.principal));
+        let throttle = match account.map(Throttle::connect).transpose() {
+            Ok(throttle) => throttle,
+            Err(refusal) => {
+                connection.close(CloseCode::refusal(refusal.code()), &refusal.detail);
+                return None;
+            }
+        };
+        let reply = Hello {
+            peer: self.me,
+            protocol_min: PROTOCOL_MIN,
+            protocol_max: PROTOCOL,
+            is_client: false,
+        };
+        let from = self.me.endpoint(Role::Node);
+        let to = hello.peer.endpoint(Role::Client);
+        send_on(&connection, &Envelope { from, to, epoch: Epoch::ZERO, message: reply.into() });
+        let known = self.get_mut(id)?;
+        known.caller = caller;
+        known.throttle = throttle;
+        Some(protocol)
+    }
+
+    /// After this, no hello waits.
+    pub(super) fn take_waiting_hellos(&mut self) -> BTreeMap<ConnectionId, Hello> {
+        self.waiting_hellos.take().unwrap_or_default()
+    }
+
+    pub(super) fn node_without_zstd(&self) -> Option<NodeId> {
+        self.without_zstd.first().copied()
     }
 
     fn client_count(&self) -> usize {
@@ -260,7 +331,7 @@ impl Peers {
     }
 
     /// Forgets a connection; says whether it was the one of its peer.
-    fn remove(&mut self, id: ConnectionId) -> Option<(Known, Option<Peer>)> {
+    pub(super) fn remove(&mut self, id: ConnectionId) -> Option<(Known, Option<Peer>)> {
         let known = self.connections.remove(&id)?;
         if let Some(waiting) = &mut self.waiting_hellos {
             waiting.remove(&id);
@@ -285,6 +356,12 @@ impl Peers {
                 self.send_now(id, &Envelope { message: refused.into(), ..*envelope });
             }
         }
+    }
+
+    pub(super) fn refuse(&mut self, to: Endpoint, request: RequestId, refusal: Refusal) {
+        let from = self.me.endpoint(Role::Node);
+        let message = Refused { request, refusal }.into();
+        self.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
     }
 
     /// Sends the throttled responses that are due, and returns when the next one is.
@@ -429,250 +506,6 @@ fn with_known_code(message: &Message) -> Option<Message> {
 fn trace_sent(envelope: &Envelope) {
     let Envelope { from, to, epoch, message } = envelope;
     tracing::trace!(?from, ?to, %epoch, message = message.name(), "out");
-}
-
-impl Host {
-    pub(super) fn handle_event(&mut self, event: Event) {
-        match event {
-            Event::Opened(connection) => {
-                self.peers.insert(Known::new(connection, &self.revocation));
-            }
-            Event::Frames(inbound) => {
-                let id = inbound.connection;
-                self.read_at = Some((self.now(), super::wall()));
-                for frame in inbound.into_frames() {
-                    self.handle_frame(id, &frame);
-                }
-                self.read_at = None;
-            }
-            Event::Closed { connection, reason } => {
-                tracing::debug!(%connection, %reason, "closed");
-                self.handle_closed(connection, &reason);
-            }
-            Event::Refused { remote, reason } => {
-                tracing::info!(%remote, %reason, "refused");
-                if let (Some(mesh), CloseReason::Tls(_)) = (&mut self.mesh, &reason) {
-                    mesh.count_refused();
-                }
-            }
-            Event::Dialed { token, outcome } => self.handle_dialed(token, outcome),
-        }
-    }
-
-    pub(super) fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
-        let Some((known, gone)) = self.peers.remove(id) else {
-            return self.handle_watch_closed(id, reason);
-        };
-        self.handle_node_closed(&known, reason);
-        if let Some(peer) = gone {
-            self.step(NodeEvent::PeerDown(peer));
-            if !known.is_client && is_shutdown(reason) {
-                self.with_node(|node, s| node.note_dead_peer(s, peer));
-            }
-        }
-    }
-
-    pub(super) fn handle_frame(&mut self, id: ConnectionId, frame: &Bytes) {
-        let Some(known) = self.peers.get(id) else { return };
-        // A peer that has not said who it is can only say that.
-        let peer = known.peer.unwrap_or_else(nobody);
-        let waits_for_hello = known.dialed.is_some() && known.peer.is_none();
-        match wire::decode(frame, peer, self.peers.me.node) {
-            Ok(envelope)
-                if waits_for_hello && !matches!(envelope.message, Message::NodeHello(_)) =>
-            {
-                self.hold_back(id, frame);
-            }
-            Ok(envelope) => self.handle_envelope(id, envelope),
-            Err(error @ WireError::Malformed(_)) => {
-                tracing::info!(connection = %id, %error, "closing");
-                known.connection.close(CloseCode::PROTOCOL, &error.to_string());
-            }
-            Err(error @ WireError::Unsupported { from, .. }) => {
-                let to = peer.endpoint(from);
-                let refused = Refused { request: RequestId::ZERO, refusal: error.refusal() };
-                let from = self.peers.me.endpoint(Role::Node);
-                let message = refused.into();
-                send_on(&known.connection, &Envelope { from, to, epoch: Epoch::ZERO, message });
-            }
-        }
-    }
-
-    fn handle_envelope(&mut self, id: ConnectionId, envelope: Envelope) {
-        let Some(known) = self.peers.get(id) else { return };
-        let Envelope { from, to, epoch, message } = &envelope;
-        tracing::trace!(?from, ?to, %epoch, message = message.name(), "in");
-        match &envelope.message {
-            Message::Hello(hello) => return self.handle_hello(id, *hello),
-            Message::NodeHello(_) if !self.may_be_node(&known.connection) => {
-                return self.refuse_node_hello(&known.connection);
-            }
-            Message::NodeHello(hello) => return self.handle_node_hello(id, hello),
-            _ => {}
-        }
-        if known.peer.is_none() {
-            return known
-                .connection
-                .close(CloseCode::PROTOCOL, "the first message must be a hello");
-        }
-        if known.is_client && envelope.from.role != Role::Client {
-            let role = envelope.from.role;
-            return known
-                .connection
-                .close(CloseCode::IDENTITY, &format!("a client cannot send as {role:?}"));
-        }
-        if known.caller.is_some() {
-            return self.authorize(id, envelope);
-        }
-        self.dispatch(id, envelope);
-    }
-
-    /// Hands a message of a known peer to its receiver.
-    pub(super) fn dispatch(&mut self, id: ConnectionId, mut envelope: Envelope) {
-        let Some(known) = self.peers.get(id) else { return };
-        if let Message::Join(join) = &envelope.message {
-            let chain = known.connection.peer_certificates();
-            let vouched = match &self.mesh {
-                Some(mesh) => mesh.vouch_for(&chain, &join.card),
-                None => Err("a standalone node cannot be joined".to_owned()),
-            };
-            if let Err(why) = vouched {
-                let refusal = Refusal::new(Code::NotVouched, why);
-                return self.refuse(envelope.from, join.request, refusal);
-            }
-        }
-        if let Message::Configure(asked) = &envelope.message
-            && let Some(old) = self.peers.node_below(envelope.message.protocol())
-        {
-            let why =
-                format!("{old} runs a release that does not know this setting; upgrade it first");
-            return self.refuse(envelope.from, asked.request, Refusal::new(Code::Unsupported, why));
-        }
-        if let Message::CommitRequest(request) = &mut envelope.message
-            && let Some(old) = self.peers.without_zstd.first()
-            && common::transaction::changes_compression(request)
-        {
-            let why = format!("{old} last ran a release without compression; upgrade it first");
-            **request =
-                common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
-        }
-        if self.refuses_commits_for_archive()
-            && let Some(request) = envelope.message.commit_request()
-            && !request.sections.is_empty()
-        {
-            let refusal = Refusal::new(Code::Overloaded, "the node is stopping");
-            envelope.message = common::transaction::refused(request, &refusal).into();
-        }
-        if let Message::ReadRows(read) = &envelope.message {
-            return self.handle_read_rows(envelope.from, read);
-        }
-        if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
-            return self.handle_status(envelope.from, status.request);
-        }
-        if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
-            return self.handle_status_reply(envelope.from.node, reply);
-        }
-        let is_too_old = !known.is_client && known.protocol < self.node.protocol_needed();
-        if is_too_old && envelope.to.role == Role::Leader {
-            // If the leader heard of it, it would be given roles that it cannot be told of.
-            let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
-            return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
-        }
-        let id = match &envelope.message {
-            Message::FindId(find) => Some(find.id),
-            other => other.commit_request().and_then(|request| request.id),
-        };
-        if known.is_client && id.is_some_and(|id| !id.is_generated()) {
-            let principal = match &known.caller {
-                Some(caller) => caller.principal.id_owner(),
-                None if self.peers.guard.is_some() => Principal::Node.id_owner(),
-                None => 0,
-            };
-            let scope = IdScope::new(principal, known.protocol >= GENERATED_IDS_PROTOCOL);
-            self.node.set_id_scope(envelope.from.peer(), scope);
-        }
-        let is_old_node = !known.is_client && known.protocol == 1;
-        if !known.is_client {
-            self.greet_waiting_clients();
-        }
-        if is_old_node && matches!(envelope.message, Message::Locked(_)) {
-            let message = common::message::LockSource::OldRelease.into();
-            self.step(NodeEvent::Message(Envelope { message, ..envelope }));
-        }
-        self.step(NodeEvent::Message(envelope));
-    }
-
-    pub(super) fn refuse(&mut self, to: Endpoint, request: RequestId, refusal: Refusal) {
-        let from = self.peers.me.endpoint(Role::Node);
-        let message = Refused { request, refusal }.into();
-        self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
-    }
-
-    /// Answers the client hellos that have waited since the start.
-    pub(super) fn greet_waiting_clients(&mut self) {
-        for (id, hello) in self.peers.waiting_hellos.take().into_iter().flatten() {
-            self.handle_hello(id, hello);
-        }
-    }
-
-    fn handle_hello(&mut self, id: ConnectionId, hello: Hello) {
-        if let Some(waiting) = &mut self.peers.waiting_hellos {
-            waiting.insert(id, hello);
-            return;
-        }
-        let Some(known) = self.peers.get(id) else { return };
-        let connection = known.connection.clone();
-        let Some(protocol) = wire::negotiate(hello.protocol_min, hello.protocol_max) else {
-            let (low, high) = (hello.protocol_min, hello.protocol_max);
-            let why = format!(
-                "the client supports protocols {low} to {high}; this node supports \
-                    {PROTOCOL_MIN} to {PROTOCOL}"
-            );
-            return connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
-        };
-        let node = hello.peer.node;
-        // Also a number that no node has yet: one that joins may get it.
-        let is_node = self.mesh.is_some() && node.0 <= NODE_ID_MAX;
-        let is_lie = node == self.peers.me.node || is_node || known.peer.is_some();
-        if is_lie || known.dialed.is_some() || self.peers.by_peer.contains_key(&hello.peer) {
-            return connection
-                .close(CloseCode::IDENTITY, "the peer claims an identity that is not its own");
-        }
-        // Roles trust each other: a node says so by another hello, and proves it.
-        if !hello.is_client {
-            return connection.close(CloseCode::IDENTITY, "a node must use the node hello");
-        }
-        let clients_max = self.peers.clients_max;
-        if self.peers.client_count() >= clients_max {
-            let why = format!(
-                "the limit of {clients_max} client connections is reached; see --connections-max"
-            );
-            return connection.close(CloseCode::refusal(Code::Overloaded), &why);
-        }
-        let caller = self.caller_on(&connection);
-        let account =
-            self.access().zip(caller.as_ref()).map(|(access, of)| access.account(&of.principal));
-        let throttle = match account.map(Throttle::connect).transpose() {
-            Ok(throttle) => throttle,
-            Err(refusal) => {
-                return connection.close(CloseCode::refusal(refusal.code()), &refusal.detail);
-            }
-        };
-        let reply = Hello {
-            peer: self.peers.me,
-            protocol_min: PROTOCOL_MIN,
-            protocol_max: PROTOCOL,
-            is_client: false,
-        };
-        let from = self.peers.me.endpoint(Role::Node);
-        let to = hello.peer.endpoint(Role::Client);
-        send_on(&connection, &Envelope { from, to, epoch: Epoch::ZERO, message: reply.into() });
-        // Nothing of an earlier life is heard from here on.
-        self.end_lives_before(hello.peer);
-        self.peers.name(id, hello.peer, true, protocol);
-        let known = self.peers.get_mut(id).expect("it was just named");
-        (known.caller, known.throttle) = (caller, throttle);
-    }
 }
 
 /// Who has not said who it is.

@@ -1,33 +1,31 @@
 //! The threads that run the jobs of busy proxies. Each proxy has at most one job, which bounds the channels.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
 use common::Knobs;
 use node::ProxyJob;
 use tokio::sync::Notify;
-
-use super::Host;
+use tokio::sync::futures::Notified;
 
 /// The load from which a proxy leaves the main thread: 32 small requests, or fewer large ones.
 pub(super) const JOB_BYTES_MIN: u64 = 128 << 10;
 
 /// The threads end when this is dropped.
 pub(super) struct ProxyThreads {
-    jobs: Vec<mpsc::Sender<ProxyJob>>,
-    /// Never locked. The mutex keeps [`Host`] `Sync`, as it was released.
-    finished: Mutex<mpsc::Receiver<thread::Result<ProxyJob>>>,
+    jobs: Vec<mpsc::Sender<Box<ProxyJob>>>,
+    finished: mpsc::Receiver<thread::Result<Box<ProxyJob>>>,
     wake: Arc<Notify>,
     running_count: usize,
-    pub(super) job_count: u64,
+    job_count: u64,
 }
 
 impl ProxyThreads {
     pub(super) fn start(count: usize, knobs: &Knobs) -> io::Result<Self> {
         let ((finish, finished), wake) = (mpsc::channel(), Arc::new(Notify::new()));
         let spawn = |index| {
-            let (sender, jobs) = mpsc::channel::<ProxyJob>();
+            let (sender, jobs) = mpsc::channel::<Box<ProxyJob>>();
             let (finish, wake, knobs) = (finish.clone(), Arc::clone(&wake), knobs.clone());
             thread::Builder::new().name(format!("proxy-{index}")).spawn(move || {
                 for mut job in jobs {
@@ -40,7 +38,7 @@ impl ProxyThreads {
             Ok(sender)
         };
         let jobs = (0..count).map(spawn).collect::<io::Result<_>>()?;
-        Ok(Self { jobs, finished: Mutex::new(finished), wake, running_count: 0, job_count: 0 })
+        Ok(Self { jobs, finished, wake, running_count: 0, job_count: 0 })
     }
 
     pub(super) const fn count(&self) -> usize {
@@ -52,54 +50,33 @@ impl ProxyThreads {
     }
 
     /// Waits until there may be a finished job.
-    pub(super) async fn finished(&self) {
-        self.wake.notified().await;
+    pub(super) fn finished(&self) -> Notified<'_> {
+        self.wake.notified()
     }
 
-    fn results(&mut self) -> &mpsc::Receiver<thread::Result<ProxyJob>> {
-        self.finished.get_mut().expect("it is never locked")
+    pub(super) fn try_take(&mut self) -> Option<Box<ProxyJob>> {
+        let result = self.is_running().then(|| self.finished.try_recv())?.ok()?;
+        Some(self.finish(result))
     }
 
-    fn submit(&mut self, job: ProxyJob) {
+    /// Blocks for a running job. A job does no I/O, so this takes no longer than running it here.
+    pub(super) fn take(&mut self) -> Option<Box<ProxyJob>> {
+        let result = self.is_running().then(|| self.finished.recv())?;
+        Some(self.finish(result.expect("a thread outlives its channel")))
+    }
+
+    fn finish(&mut self, result: thread::Result<Box<ProxyJob>>) -> Box<ProxyJob> {
+        self.running_count -= 1;
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    pub(super) const fn report(&self) -> status::ProxyThreads {
+        status::ProxyThreads { threads: self.count(), jobs: self.job_count }
+    }
+
+    pub(super) fn submit(&mut self, job: Box<ProxyJob>) {
         (self.running_count, self.job_count) = (self.running_count + 1, self.job_count + 1);
         let thread = &self.jobs[usize::from(job.index()) % self.jobs.len()];
         thread.send(job).expect("a thread outlives its channel");
-    }
-}
-
-impl Host {
-    pub(super) fn start_proxy_jobs(&mut self) {
-        if self.proxy_threads.count() == 0 {
-            return;
-        }
-        if self.node.has_proxy_backlog() {
-            self.await_proxy_jobs();
-        }
-        while let Some(job) = self.with_node(node::Node::take_proxy_job) {
-            self.proxy_threads.submit(job);
-        }
-        self.endpoint.set_busy(self.proxy_threads.is_running());
-    }
-
-    pub(super) fn collect_proxy_jobs(&mut self) {
-        while self.proxy_threads.is_running()
-            && let Ok(job) = self.proxy_threads.results().try_recv()
-        {
-            self.finish_proxy_job(job);
-        }
-    }
-
-    /// Blocks until all proxies are back. A job does no I/O, so this takes no longer than running it here.
-    pub(super) fn await_proxy_jobs(&mut self) {
-        while self.proxy_threads.is_running() {
-            let job = self.proxy_threads.results().recv().expect("a thread outlives its channel");
-            self.finish_proxy_job(job);
-        }
-    }
-
-    fn finish_proxy_job(&mut self, job: thread::Result<ProxyJob>) {
-        self.proxy_threads.running_count -= 1;
-        let job = job.unwrap_or_else(|panic| resume_unwind(panic));
-        self.with_node(|node, s| node.finish_proxy_job(s, job));
     }
 }

@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use client::async_client::{Client, ConnectOptions};
 use common::transport::tls::ClientTls;
-use common::{Incarnation, NodeId};
+use common::{Incarnation, NodeId, Peer};
 use status::Status;
 use tokio::task::JoinSet;
 
-use super::{Host, HostOptions, NODE_DIAL_DEADLINE};
+use super::config::Config;
+use super::network::NODE_DIAL_DEADLINE;
 use crate::definition::DefinedNode;
 use crate::identity;
 
@@ -42,23 +43,30 @@ struct Seen {
     is_up: bool,
 }
 
-impl Host {
-    /// Asks the peers, and raises the stored incarnation unless this process is a duplicate. The node must
-    /// have halted; it still holds the directory's lock.
-    pub async fn prepare_rejoin(&self, options: &HostOptions) -> Result<Rejoin> {
-        let (Some(mesh), Some(place)) = (&self.mesh, &options.place) else {
-            return Ok(Rejoin::Duplicate);
-        };
-        let (me, (_, tls)) = (self.peers.me, place.tls(options.tls.as_ref())?);
+/// A node that has halted with `identity_clash`.
+#[doc(hidden)]
+pub struct RefusedNode {
+    pub(super) me: Peer,
+    pub(super) peers: Vec<DefinedNode>,
+    pub(super) was_serving: bool,
+}
+
+impl RefusedNode {
+    /// Asks the peers, and raises the stored incarnation unless this process is a duplicate. The shell must
+    /// still hold the directory's lock.
+    pub async fn prepare_rejoin(self, config: &Config) -> Result<Rejoin> {
+        let Self { me, peers, was_serving } = self;
+        let Some(place) = &config.place else { return Ok(Rejoin::Duplicate) };
+        let (_, tls) = place.tls(config.tls.as_ref())?;
         let asked: JoinSet<_> =
-            mesh.nodes().map(|peer| watch_link(peer.clone(), tls.clone(), me.node)).collect();
+            peers.into_iter().map(|peer| watch_link(peer, tls.clone(), me.node)).collect();
         let seen: Vec<Seen> = asked.join_all().await.into_iter().flatten().collect();
         // Without a response nothing refutes the refusal.
         let highest = seen.iter().map(|seen| seen.incarnation).max();
         let Some(highest) = highest.filter(|_| seen.iter().all(|seen| !seen.is_up)) else {
             // A refused start does not count, or a duplicate that keeps restarting would overtake the node.
-            if self.node.serving_epoch().is_none() {
-                identity::continue_after(&options.directory, me.incarnation.minus_saturating(1))?;
+            if !was_serving {
+                identity::continue_after(&config.directory, me.incarnation.minus_saturating(1))?;
             }
             return Ok(Rejoin::Duplicate);
         };
@@ -66,7 +74,7 @@ impl Host {
             code = "incarnation_raised",
             "{me:?} is not above {highest}, which peers have seen: restarting above it"
         );
-        identity::continue_after(&options.directory, highest.max(me.incarnation))?;
+        identity::continue_after(&config.directory, highest.max(me.incarnation))?;
         Ok(Rejoin::Restart)
     }
 }

@@ -14,12 +14,12 @@ use common::transport::tls::{
     self, ClientTls, LoadedClientTls, LoadedServerTls, ServerTls, SharedClientTls, Voucher,
 };
 use kafka_listener::Users;
-use rustls::ServerConfig;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::config::Config;
 use super::expiry::{self, Expiry};
-use super::{Host, Place, ServeOptions};
+use super::service::ListenerTls;
 use crate::access::{Access, Verifier};
 
 /// Reads a file again. It runs on its own thread and may block.
@@ -66,19 +66,18 @@ pub(super) struct Reloader {
 
 /// What one reload has read.
 pub(super) struct Loaded {
-    tls: Result<LoadedTls>,
-    kafka_users: Option<Result<Users>>,
-    others: Vec<(&'static str, Result<()>)>,
+    pub(super) tls: Result<LoadedTls>,
+    pub(super) kafka_users: Option<Result<Users>>,
+    pub(super) others: Vec<(&'static str, Result<()>)>,
 }
 
-struct LoadedTls {
-    accepting: LoadedServerTls,
-    dialing: LoadedClientTls,
-    voucher: Option<Voucher>,
-    http: Arc<ServerConfig>,
-    kafka: Arc<ServerConfig>,
-    verifier: Verifier,
-    expiries: Vec<Expiry>,
+pub(super) struct LoadedTls {
+    pub(super) accepting: LoadedServerTls,
+    pub(super) dialing: LoadedClientTls,
+    pub(super) voucher: Option<Voucher>,
+    pub(super) listeners: ListenerTls,
+    pub(super) verifier: Verifier,
+    pub(super) expiries: Vec<Expiry>,
 }
 
 #[derive(Clone)]
@@ -93,12 +92,11 @@ struct TlsFiles {
 impl Reloader {
     /// Call it before any endpoint is bound with `dialing`. Needs a running tokio runtime.
     pub(super) fn start(
-        options: &ServeOptions,
+        options: &Config,
         accepting: &ServerTls,
         dialing: &ClientTls,
-        place: Option<&Place>,
     ) -> Result<Self> {
-        let known = place.and_then(|place| place.known(place.node));
+        let known = options.place.as_ref().and_then(|place| place.known(place.node));
         let files = TlsFiles {
             accepting: accepting.clone(),
             dialing: dialing.clone(),
@@ -115,52 +113,29 @@ impl Reloader {
         self.results.recv().await
     }
 
-    /// The `reload` object of the status.
-    pub(super) fn report(&self) -> status::Reload {
-        status::Reload { count: self.count, errors: self.errors.clone() }
+    pub(super) fn replace_dialing(&self, tls: LoadedClientTls) {
+        self.dialing.replace(tls);
     }
-}
 
-impl Host {
-    pub(super) fn handle_reload(&mut self, loaded: Loaded) {
-        let mut outcomes = vec![("tls", loaded.tls.map(|tls| self.replace_tls(tls)))];
-        if let Some(users) = loaded.kafka_users {
-            outcomes.push(("kafka_users", users.map(|users| self.replace_kafka_users(users))));
-        }
-        outcomes.extend(loaded.others);
-        self.reloader.count += 1;
-        self.reloader.errors.clear();
+    /// Logs the outcome of each part of a reload, and keeps the errors for the status.
+    pub(super) fn record(&mut self, outcomes: Vec<(&str, Result<()>)>) {
+        self.count += 1;
+        self.errors.clear();
         for (part, outcome) in outcomes {
             match outcome {
                 Ok(()) => tracing::info!(target: "millrace::events", part, "reloaded"),
                 Err(error) => {
                     let error = format!("{part}: {error:#}");
                     tracing::warn!(code = "reload_failed", error, "keeping the previous settings");
-                    self.reloader.errors.push(error);
+                    self.errors.push(error);
                 }
             }
         }
     }
 
-    fn replace_tls(&mut self, tls: LoadedTls) {
-        self.endpoint.replace_tls(tls.accepting);
-        self.reloader.dialing.replace(tls.dialing);
-        if let (Some(mesh), Some(voucher)) = (&mut self.mesh, tls.voucher) {
-            mesh.replace_voucher(voucher);
-        }
-        if let Some(api) = &self.api {
-            api.replace_tls(super::api::with_alpn(if self.access().is_some() {
-                &tls.http
-            } else {
-                &tls.kafka
-            }));
-        }
-        if let Some(http) = &self.http {
-            http.replace_tls(tls.http);
-        }
-        self.replace_kafka_tls(tls.kafka);
-        self.revocation.replace(tls.verifier);
-        self.expiries.replace(tls.expiries);
+    /// The `reload` object of the status.
+    pub(super) fn report(&self) -> status::Reload {
+        status::Reload { count: self.count, errors: self.errors.clone() }
     }
 }
 
@@ -195,8 +170,12 @@ impl TlsFiles {
             accepting: LoadedServerTls::load(&self.accepting)?,
             dialing: LoadedClientTls::load(&self.dialing)?,
             voucher: self.accepting.node_ca.as_deref().map(Voucher::open).transpose()?,
-            http: Arc::new(self.accepting.tcp_config_with_optional_client_auth()?),
-            kafka: Arc::new(self.accepting.tcp_config()?),
+            listeners: ListenerTls {
+                optional_client_auth: Arc::new(
+                    self.accepting.tcp_config_with_optional_client_auth()?,
+                ),
+                strict: Arc::new(self.accepting.tcp_config()?),
+            },
             verifier: Verifier::load(&self.accepting)?,
             expiries: expiry::of_node(&self.accepting),
         };

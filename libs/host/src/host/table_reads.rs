@@ -1,18 +1,18 @@
 //! Passes clients' reads of rows to the table server, which has a thread of its own.
 
 use std::collections::BTreeMap;
+use std::task::Context;
 
 use anyhow::Result;
 use common::message::{ReadRows, Refused};
-use common::wire::Envelope;
-use common::{Code, Endpoint, Epoch, Message, NodeId, Refusal, Role};
+use common::{Code, Endpoint, Halt, Message, NodeId, Refusal};
 use futures_util::{StreamExt, stream};
 use millrace_client::Limits;
 use table_store::DiskStore;
 use tables::{Settings, TableServer};
 use tokio::sync::{mpsc, oneshot};
 
-use super::Host;
+use super::service::{Service, ServiceEvent, receive};
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
@@ -24,10 +24,10 @@ const RUNNING_MAX: usize = 256;
 
 pub(super) struct TableReads {
     requests: mpsc::Sender<(Endpoint, ReadRows)>,
-    pub(super) responses: mpsc::Receiver<(Endpoint, Message)>,
+    responses: mpsc::Receiver<(Endpoint, Message)>,
     open_counts: BTreeMap<Endpoint, usize>,
     /// Dropping it lets the server connect.
-    pub(super) until_serving: Option<oneshot::Sender<()>>,
+    until_serving: Option<oneshot::Sender<()>>,
     _worker: Worker,
 }
 
@@ -63,7 +63,11 @@ impl TableReads {
         })
     }
 
-    fn submit(&mut self, client: Endpoint, read: &ReadRows) -> Result<(), Refusal> {
+    pub(super) fn has_responses(&self) -> bool {
+        !self.responses.is_empty()
+    }
+
+    pub(super) fn submit(&mut self, client: Endpoint, read: &ReadRows) -> Result<(), Refusal> {
         read.query.check()?;
         if self.requests.is_closed() {
             return Err(Refusal::new(Code::Internal, "the table server has stopped"));
@@ -81,24 +85,21 @@ impl TableReads {
     }
 }
 
-impl Host {
-    pub(super) fn handle_read_rows(&mut self, client: Endpoint, read: &ReadRows) {
-        if let Err(refusal) = self.table_reads.submit(client, read) {
-            self.refuse(client, read.request, refusal);
-        }
+impl Service for TableReads {
+    fn serve(&mut self) -> Result<(), Halt> {
+        self.until_serving = None;
+        Ok(())
     }
 
-    /// Sends this response, and those that are ready after it.
-    pub(super) fn send_rows(&mut self, first: (Endpoint, Message)) {
-        let TableReads { responses, open_counts, .. } = &mut self.table_reads;
-        let (from, ready) =
-            (self.peers.me.endpoint(Role::Node), std::iter::from_fn(|| responses.try_recv().ok()));
-        for (to, message) in [first].into_iter().chain(ready).take(RUNNING_MAX) {
-            if let Some(count @ 2..) = open_counts.remove(&to) {
-                open_counts.insert(to, count - 1);
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {
+        let first = receive(&mut self.responses, cx)?;
+        let ready = std::iter::from_fn(|| self.responses.try_recv().ok());
+        let responses = Vec::from_iter([first].into_iter().chain(ready).take(RUNNING_MAX));
+        for (client, _) in &responses {
+            if let Some(count @ 2..) = self.open_counts.remove(client) {
+                self.open_counts.insert(*client, count - 1);
             }
-            self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
         }
-        self.has_sent = true;
+        Some(ServiceEvent::Rows(responses))
     }
 }

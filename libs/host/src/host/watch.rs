@@ -14,7 +14,9 @@ use common::transport::{
 use common::{NodeId, Peer};
 use rustix::io::Errno;
 
-use super::Host;
+use super::mesh::Mesh;
+use super::network::Network;
+use super::peers::Peers;
 
 /// Marks the token of a watch connection's dial.
 pub(super) const WATCH: u64 = 1 << 62;
@@ -44,76 +46,75 @@ enum State {
     Redialing(u32),
 }
 
-impl Host {
+impl Watches {
     /// Watches a node that has just been linked.
-    pub(super) fn watch_node(&mut self, peer: Peer) {
+    pub(super) fn add(&mut self, peer: Peer) {
         let state = State::Paused { until: Instant::now() };
-        let old = self.watches.0.insert(peer.node, Watch { peer, state, failure_count: 0 });
+        let old = self.0.insert(peer.node, Watch { peer, state, failure_count: 0 });
         if let Some(Watch { state: State::Open(connection), .. }) = old {
             connection.close(CloseCode::REPLACED, "replaced by a newer connection");
         }
-        self.dial_due_watches(Instant::now());
     }
 
-    pub(super) fn dial_due_watches(&mut self, now: Instant) {
+    pub(super) fn dial_due(&mut self, now: Instant, peers: &Peers, mesh: &Mesh, network: &Network) {
         let is_due = |watch: &&Watch| {
             matches!(watch.state, State::Paused { until } if until <= now)
-                && self.peers.connection_of(watch.peer).is_some()
+                && peers.connection_of(watch.peer).is_some()
         };
         let due: Vec<NodeId> =
-            self.watches.0.values().filter(is_due).map(|of| of.peer.node).collect();
-        due.into_iter().for_each(|node| self.dial_watch(node, State::Dialing));
+            self.0.values().filter(is_due).map(|watch| watch.peer.node).collect();
+        due.into_iter().for_each(|node| self.dial(node, State::Dialing, mesh, network));
     }
 
-    pub(super) fn handle_watch_dialed(
+    /// Returns the peer, if the outcome shows that its process has ended.
+    pub(super) fn handle_dialed(
         &mut self,
         node: NodeId,
         outcome: Result<Connection, ConnectError>,
-    ) {
-        let Some(watch) = self.watches.0.get_mut(&node) else { return };
+        mesh: &Mesh,
+        network: &Network,
+    ) -> Option<Peer> {
+        let watch = self.0.get_mut(&node)?;
         match (outcome, &watch.state) {
             (Ok(connection), State::Open(_)) => connection.close(CloseCode::REPLACED, "not needed"),
             (Ok(connection), _) => watch.state = State::Open(connection),
             (Err(_), State::Open(_) | State::Paused { .. }) => {}
             (Err(error), State::Redialing(_)) if is_refused(&error) => {
-                let peer = watch.peer;
                 watch.pause();
-                self.handle_dead_node(peer);
+                return Some(watch.peer);
             }
             (Err(_), &State::Redialing(left @ 1..)) => {
-                self.dial_watch(node, State::Redialing(left - 1))
+                self.dial(node, State::Redialing(left - 1), mesh, network)
             }
             (Err(_), _) => watch.pause(),
         }
+        None
     }
 
-    pub(super) fn handle_watch_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+    pub(super) fn handle_closed(
+        &mut self,
+        id: ConnectionId,
+        reason: &CloseReason,
+        mesh: &Mesh,
+        network: &Network,
+    ) {
         let is_it = |watch: &&mut Watch| matches!(&watch.state, State::Open(of) if of.id() == id);
-        let Some(watch) = self.watches.0.values_mut().find(is_it) else { return };
+        let Some(watch) = self.0.values_mut().find(is_it) else { return };
         if matches!(reason, CloseReason::PeerGone) {
             let node = watch.peer.node;
-            self.dial_watch(node, State::Redialing(REDIALS_MAX));
+            self.dial(node, State::Redialing(REDIALS_MAX), mesh, network);
         } else {
             watch.failure_count = 0;
             watch.pause();
         }
     }
 
-    fn dial_watch(&mut self, node: NodeId, state: State) {
-        let known = self.mesh.iter().flat_map(|mesh| mesh.nodes()).find(|known| known.id == node);
-        let (Some(known), Some(watch)) = (known, self.watches.0.get_mut(&node)) else { return };
+    fn dial(&mut self, node: NodeId, state: State, mesh: &Mesh, network: &Network) {
+        let known = mesh.nodes().find(|known| known.id == node);
+        let (Some(known), Some(watch)) = (known, self.0.get_mut(&node)) else { return };
         watch.state = state;
         let (address, name) = (known.address.clone(), known.tls_name.clone());
-        self.endpoint.dial_over(Transport::Tcp, WATCH | node.0, vec![address], Some(name));
-    }
-
-    /// The link is closed first, so that no heartbeat that is still queued revives the node.
-    fn handle_dead_node(&mut self, peer: Peer) {
-        if let Some(connection) = self.peers.connection_of(peer).cloned() {
-            connection.close(CloseCode::REPLACED, "its TCP port refuses connections");
-            self.handle_closed(connection.id(), &CloseReason::PeerGone);
-        }
-        self.with_node(|node, s| node.note_dead_peer(s, peer));
+        network.endpoint().dial_over(Transport::Tcp, WATCH | node.0, vec![address], Some(name));
     }
 }
 

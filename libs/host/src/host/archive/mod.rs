@@ -8,6 +8,7 @@ mod reads;
 mod state;
 
 use std::rc::Rc;
+use std::task::Context;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -15,10 +16,10 @@ use archive::internal::Home;
 use archive::{Reader, Runtime, Settings};
 use backup::{S3Options, Store};
 use common::archive::{Eviction, REQUESTS_MAX, Request, Response};
-use common::wire::ARCHIVE_PROTOCOL;
 use common::{Halt, NodeId, WallTime};
-use node::ArchiveRequestId;
+use node::{ArchiveRequestId, Node};
 use ring::rand::{SystemRandom, generate};
+use status::Status;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::archiver::Duty;
@@ -27,7 +28,9 @@ pub use self::identity::has_archive;
 use self::nodes::Nodes;
 use self::reads::Reads;
 use self::state::SharedState;
-use super::{Host, HostOptions, wall};
+use super::config::Config;
+use super::service::{Service, ServiceEvent, receive};
+use super::wall;
 use crate::health::Overview;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
@@ -98,7 +101,7 @@ impl ArchiveThreads {
     pub(super) fn start(
         node: NodeId,
         options: &ArchiveOptions,
-        host: &HostOptions,
+        host: &Config,
         cluster: OwnClient,
     ) -> Result<Self> {
         let address = host.place.as_ref().and_then(|place| Some(&*place.known(node)?.address));
@@ -145,6 +148,51 @@ impl ArchiveThreads {
         })
     }
 
+    /// Has the location checked. Returns whether that is done.
+    pub(super) fn poll_start(&mut self, node: &Node) -> bool {
+        if let Some(check) = self.check.take_if(|_| self.phase == Phase::Starting) {
+            let _stopped = check.send(node.log_server().eviction_status().newest);
+            self.phase = Phase::Checking { until: Instant::now() + CHECK_DEADLINE };
+        }
+        if !matches!(self.phase, Phase::Checking { until } if until <= Instant::now()) {
+            return false;
+        }
+        self.phase = Phase::Running;
+        true
+    }
+
+    /// Has the last commits archived. Returns whether the node may shut down.
+    pub(super) fn poll_stop(&mut self, node: &Node) -> bool {
+        match self.phase {
+            Phase::Running if node.serving_epoch().is_none() => {
+                self.end_flush(Some("the cluster does not serve".to_owned()));
+            }
+            Phase::Running => {
+                self.until_stopping = None;
+                self.phase = Phase::Flushing { until: Instant::now() + FLUSH_DEADLINE };
+            }
+            Phase::Flushing { until } if until <= Instant::now() => {
+                self.end_flush(Some(format!("they were not archived within {FLUSH_DEADLINE:?}")));
+            }
+            Phase::Flushing { .. } => {}
+            _ => self.phase = Phase::Flushed,
+        }
+        self.phase == Phase::Flushed
+    }
+
+    /// Whether a commit would come too late to be archived.
+    pub(super) fn refuses_commits(&self) -> bool {
+        self.until_stopping.is_none() && self.state.lock().nodes.are_others_stopping()
+    }
+
+    /// The log server has no more open requests than the queue holds.
+    pub(super) fn submit(&self, id: ArchiveRequestId, request: Request) -> Result<(), Halt> {
+        self.requests.try_send((id, request)).map_err(|_| Halt {
+            reason: "archive_ended",
+            detail: "the thread that reads the archive has stopped".to_owned(),
+        })
+    }
+
     pub(super) fn note_nodes(&self, cluster: &Overview) {
         self.state.lock().nodes = Nodes::of(cluster);
     }
@@ -161,93 +209,33 @@ impl ArchiveThreads {
     }
 }
 
-impl Host {
-    /// Has the location checked, and then starts the archiver. Returns whether that is done.
-    pub(super) fn poll_archive_start(&mut self) -> bool {
-        let Some(archive) = &mut self.archive else { return true };
-        if let Some(check) = archive.check.take_if(|_| archive.phase == Phase::Starting) {
-            let _stopped = check.send(self.node.log_server().eviction_status().newest);
-            archive.phase = Phase::Checking { until: Instant::now() + CHECK_DEADLINE };
-        }
-        if !matches!(archive.phase, Phase::Checking { until } if until <= Instant::now()) {
-            return false;
-        }
-        archive.phase = Phase::Running;
-        let until_serving = archive.until_serving.take();
-        // The archiver must know of this node's evictions.
-        self.observe(Instant::now());
-        drop(until_serving);
-        true
+impl Service for ArchiveThreads {
+    fn serve(&mut self) -> Result<(), Halt> {
+        self.until_serving = None;
+        Ok(())
     }
 
-    /// Has the last commits archived. Returns whether the node may shut down.
-    pub(super) fn poll_archive_stop(&mut self) -> bool {
-        let Some(archive) = &mut self.archive else { return true };
-        match archive.phase {
-            Phase::Running if self.node.serving_epoch().is_none() => {
-                archive.end_flush(Some("the cluster does not serve".to_owned()));
-            }
-            Phase::Running => {
-                archive.until_stopping = None;
-                archive.phase = Phase::Flushing { until: Instant::now() + FLUSH_DEADLINE };
-            }
-            Phase::Flushing { until } if until <= Instant::now() => {
-                archive
-                    .end_flush(Some(format!("they were not archived within {FLUSH_DEADLINE:?}")));
-            }
-            Phase::Flushing { .. } => self.monitor.refresh_soon(),
-            _ => archive.phase = Phase::Flushed,
-        }
-        archive.phase == Phase::Flushed
-    }
-
-    /// Whether a commit would come too late to be archived.
-    pub(super) fn refuses_commits_for_archive(&self) -> bool {
-        self.archive.as_ref().is_some_and(|archive| {
-            archive.until_stopping.is_none() && archive.state.lock().nodes.are_others_stopping()
-        })
-    }
-
-    /// Passes the log server's requests on. It has no more of them than the queue holds.
-    pub(super) fn send_archive_requests(&mut self) {
-        let Some(archive) = &self.archive else { return };
-        while let Some(request) = self.node.take_archive_request() {
-            if archive.requests.try_send(request).is_err() {
-                let detail = "the thread that reads the archive has stopped".to_owned();
-                self.halt.get_or_insert(Halt { reason: "archive_ended", detail });
-            }
-        }
-    }
-
-    pub(super) fn handle_archive_event(&mut self, event: Event) {
-        let Some(archive) = &mut self.archive else { return };
-        match (event, archive.phase) {
-            (Event::Response(id, mut response), _) => {
-                // Such a node could not copy or serve a stream with evictions.
-                if let Response::Checked(_, evictions) = &mut response
-                    && self.peers.node_below(ARCHIVE_PROTOCOL).is_some()
-                {
-                    evictions.clear();
-                }
-                self.with_node(|node, s| node.handle_archive_response(s, id, response));
-            }
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {
+        match (receive(&mut self.events, cx)?, self.phase) {
+            (Event::Response(id, response), _) => return Some(ServiceEvent::Archive(id, response)),
             (Event::Checked(Some(error)), Phase::Checking { .. }) => {
-                self.halt.get_or_insert(Halt { reason: error.kind.name(), detail: error.detail });
+                let halt = Halt { reason: error.kind.name(), detail: error.detail };
+                return Some(ServiceEvent::Halt(halt));
             }
             (Event::Checked(None), Phase::Checking { .. }) => {
-                archive.phase = Phase::Checking { until: Instant::now() }
+                self.phase = Phase::Checking { until: Instant::now() }
             }
             (Event::Flushed(result), Phase::Flushing { .. }) => {
-                archive.end_flush(result.err().map(|error| error.detail))
+                self.end_flush(result.err().map(|error| error.detail))
             }
             (Event::Checked(_) | Event::Flushed(_), _) => {}
         }
+        Some(ServiceEvent::Progress)
     }
-}
 
-/// The next event of the threads; none, without an archive.
-pub(super) async fn next_event(archive: &mut Option<ArchiveThreads>) -> Option<Event> {
-    archive.as_mut()?.events.recv().await
+    fn report(&self, status: &mut Status) {
+        status.archive = self.state.lock().status(&self.options, self.home, &status.archive);
+    }
 }
 
 impl ArchiveOptions {
@@ -255,7 +243,7 @@ impl ArchiveOptions {
         self.store.clone().into_bucket(&self.s3)
     }
 
-    fn settings(&self, host: &HostOptions) -> Settings {
+    fn settings(&self, host: &Config) -> Settings {
         let mut settings = Settings::default();
         settings.interval = self.interval;
         settings.purge_interval = self.purge_interval;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use archive::internal::Location;
+use archive::internal::{Home, Location};
 use archive::{Error, ErrorKind, Status};
 use common::Version;
 use common::archive::ArchiveId;
 
+use super::ArchiveOptions;
 use super::nodes::Nodes;
-use crate::host::{Host, wall};
+use crate::clock::wall;
 
 /// A node whose requests have failed for this long leaves the archiving to another.
 pub(super) const FAILURE_PATIENCE: Duration = Duration::from_secs(5);
@@ -53,53 +54,6 @@ pub(super) struct Damage {
     first: Option<Error>,
 }
 
-impl Host {
-    pub(in crate::host) fn archive_report(&self) -> status::Archive {
-        let log = self.node.log_server().eviction_status();
-        let threads = self.archive.as_ref();
-        let shared = threads.map(|threads| threads.state.clone()).unwrap_or_default();
-        let state = &*shared.lock();
-        let status = &state.status;
-        let lag =
-            Duration::from_micros(threads.map_or(0, |_| wall().0.saturating_sub(status.time.0)));
-        let damage = [&state.read_damage, &state.archiver_damage];
-        let damaged = damage.iter().flat_map(|found| &found.versions).map(|version| version.0);
-        // An operator deletes the source at 0, so an unknown number must not look like it.
-        let is_known = status.version.0 > 0
-            && !state.is_moved
-            && (status.bytes_to_copy > 0 || state.sources.is_empty());
-        let error = state.last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE);
-        status::Archive {
-            enabled: threads.is_some(),
-            id: state.id.map(|id| format!("{:016x}", id.0)),
-            directory_id: threads.map(|threads| format!("{:016x}", threads.home.directory)),
-            address_hash: threads.map_or(0, |threads| threads.home.address),
-            can_archive: threads.is_some() && state.can_archive(),
-            is_archiver: state.is_archiver,
-            version: status.version.0,
-            awaited_version: state.awaited.0,
-            lag_ms: lag.as_millis() as u64,
-            is_lagging: threads
-                .is_some_and(|threads| lag > 2 * threads.options.interval + LAG_MARGIN),
-            manifest: status.manifest,
-            objects: status.objects,
-            bytes: status.bytes,
-            bytes_to_copy: is_known.then_some(status.bytes_to_copy),
-            sources: state.sources.clone(),
-            holds: state.holds.clone(),
-            disk_budget_bytes: threads.and_then(|threads| threads.options.budget_bytes),
-            local_bytes: log.local_bytes,
-            evicted_bytes: log.evicted_bytes,
-            evicted_version: log.newest.map_or(0, |eviction| eviction.last.0),
-            damaged_versions: BTreeSet::from_iter(damaged).into_iter().collect(),
-            damage: damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
-            reads: state.reads,
-            failures: state.failures,
-            error: error.map(|(_, text)| text.clone()),
-        }
-    }
-}
-
 impl SharedState {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -140,6 +94,51 @@ impl SharedState {
 }
 
 impl State {
+    /// `log` has the figures of the local log.
+    pub(super) fn status(
+        &self,
+        options: &ArchiveOptions,
+        home: Home,
+        log: &status::Archive,
+    ) -> status::Archive {
+        let status = &self.status;
+        let lag = Duration::from_micros(wall().0.saturating_sub(status.time.0));
+        let damage = [&self.read_damage, &self.archiver_damage];
+        let damaged = damage.iter().flat_map(|found| &found.versions).map(|version| version.0);
+        // An operator deletes the source at 0, so an unknown number must not look like it.
+        let is_known = status.version.0 > 0
+            && !self.is_moved
+            && (status.bytes_to_copy > 0 || self.sources.is_empty());
+        let error = self.last_error.as_ref().filter(|(at, _)| at.elapsed() < ERROR_LIFE);
+        status::Archive {
+            enabled: true,
+            id: self.id.map(|id| format!("{:016x}", id.0)),
+            directory_id: Some(format!("{:016x}", home.directory)),
+            address_hash: home.address,
+            can_archive: self.can_archive(),
+            is_archiver: self.is_archiver,
+            version: status.version.0,
+            awaited_version: self.awaited.0,
+            lag_ms: lag.as_millis() as u64,
+            is_lagging: lag > 2 * options.interval + LAG_MARGIN,
+            manifest: status.manifest,
+            objects: status.objects,
+            bytes: status.bytes,
+            bytes_to_copy: is_known.then_some(status.bytes_to_copy),
+            sources: self.sources.clone(),
+            holds: self.holds.clone(),
+            disk_budget_bytes: options.budget_bytes,
+            local_bytes: log.local_bytes,
+            evicted_bytes: log.evicted_bytes,
+            evicted_version: log.evicted_version,
+            damaged_versions: BTreeSet::from_iter(damaged).into_iter().collect(),
+            damage: damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
+            reads: self.reads,
+            failures: self.failures,
+            error: error.map(|(_, text)| text.clone()),
+        }
+    }
+
     pub(super) fn can_archive(&self) -> bool {
         self.write_failed_at.is_none()
             && self.refresh_failing_since.is_none_or(|since| since.elapsed() < FAILURE_PATIENCE)

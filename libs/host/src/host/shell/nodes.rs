@@ -7,24 +7,24 @@ use common::message::NodeHello;
 use common::transport::{CloseCode, CloseReason, ConnectError, Connection, ConnectionId};
 use common::wire::Envelope;
 use common::{Code, Epoch, Halt, NodeId, Peer, Refusal, Role};
-use node::NodeEvent;
+use node::internal::Input;
 
-use super::Host;
-use super::mesh::{Believed, Dialed};
-use super::peers::{HEARTBEAT_PROTOCOL, Known, send_on};
-use super::watch::WATCH;
+use super::Shell;
+use crate::host::mesh::{Believed, Dialed};
+use crate::host::peers::{HEARTBEAT_PROTOCOL, Known, send_on};
+use crate::host::watch::WATCH;
 
 /// Marks the token of a knock; ids of nodes are below.
 const KNOCK: u64 = 1 << 63;
 /// Frames that overtake the answer to a hello, at most.
 const HELD_FRAMES_MAX: usize = 1024;
 
-impl Host {
+impl Shell {
     /// `cluster configure` can add proxies beyond those of the cluster file.
     pub(super) fn make_room_for_proxy(&mut self, index: u8) {
         let Some(mesh) = &mut self.mesh else { return };
         if mesh.raise_proxy_count(usize::from(index) + 1) {
-            let bytes_max = mesh.link_queue_bytes_max(&self.knobs);
+            let bytes_max = mesh.link_queue_bytes_max(self.machine.knobs());
             self.peers.nodes().for_each(|connection| connection.limit_queues(bytes_max));
         }
     }
@@ -35,8 +35,8 @@ impl Host {
         for dial in mesh.take_due(Instant::now()) {
             assert!(dial.node.0 < WATCH, "{} is beyond the ids of nodes", dial.node);
             let token = dial.node.0 | if dial.is_knock { KNOCK } else { 0 };
-            self.endpoint.dial_over(
-                self.network.node_transport,
+            self.network.endpoint().dial_over(
+                self.network.options().node_transport,
                 token,
                 vec![dial.address],
                 Some(dial.tls_name),
@@ -45,28 +45,47 @@ impl Host {
     }
 
     pub(super) fn handle_dialed(&mut self, token: u64, outcome: Result<Connection, ConnectError>) {
+        let mesh = self.mesh.as_mut().expect("only nodes of a cluster are dialed");
         if token & WATCH != 0 {
-            return self.handle_watch_dialed(NodeId(token & !WATCH), outcome);
+            let node = NodeId(token & !WATCH);
+            if let Some(dead) = self.watches.handle_dialed(node, outcome, mesh, &self.network) {
+                self.handle_dead_node(dead);
+            }
+            return;
         }
         let (node, is_knock) = (NodeId(token & !KNOCK), token & KNOCK != 0);
-        let mesh = self.mesh.as_mut().expect("only nodes of a cluster are dialed");
         let connection = match outcome {
             Ok(connection) => connection,
             Err(error) if is_knock => return mesh.fail_to_knock(node, &error),
-            Err(error) => return mesh.fail(node, &error, &mut self.rng),
+            Err(error) => return mesh.fail(node, &error, self.machine.rng()),
         };
         if !is_knock && mesh.greet(node) == Dialed::Superfluous {
             return connection.close(CloseCode::REPLACED, "replaced by a faster connection");
         }
         self.say_hello(&connection, node);
-        let known = Known::new(connection, &self.revocation);
+        let known = Known::new(connection, self.credentials.revocation());
         self.peers.insert(Known { dialed: Some(node), is_knock, ..known });
+    }
+
+    pub(super) fn dial_due_watches(&mut self, now: Instant) {
+        if let Some(mesh) = &self.mesh {
+            self.watches.dial_due(now, &self.peers, mesh, &self.network);
+        }
+    }
+
+    /// The link is closed first, so that no heartbeat that is still queued revives the node.
+    fn handle_dead_node(&mut self, peer: Peer) {
+        if let Some(connection) = self.peers.connection_of(peer).cloned() {
+            connection.close(CloseCode::REPLACED, "its TCP port refuses connections");
+            self.handle_closed(connection.id(), &CloseReason::PeerGone);
+        }
+        self.step(Input::PeerDead(peer));
     }
 
     fn say_hello(&self, connection: &Connection, node: NodeId) {
         let mesh = self.mesh.as_ref().expect("a node of a cluster");
         let me = self.peers.me.endpoint(Role::Node);
-        let to = super::peers::nobody().endpoint(Role::Node);
+        let to = crate::host::peers::nobody().endpoint(Role::Node);
         let message = mesh.hello(node).into();
         send_on(connection, &Envelope { from: me, to, epoch: Epoch::ZERO, message });
     }
@@ -104,7 +123,7 @@ impl Host {
         };
         tracing::info!(peer = ?hello.peer, protocol, "a node is linked");
         if let Some(mesh) = &self.mesh {
-            connection.limit_queues(mesh.link_queue_bytes_max(&self.knobs));
+            connection.limit_queues(mesh.link_queue_bytes_max(self.machine.knobs()));
         }
         self.end_lives_before(hello.peer);
         if dialed.is_none() {
@@ -112,9 +131,10 @@ impl Host {
         }
         let held = self.peers.name(id, hello.peer, false, protocol);
         if protocol < HEARTBEAT_PROTOCOL {
-            self.with_node(|node, s| node.note_old_peer(s, hello.peer));
+            self.step(Input::OldPeer(hello.peer));
         }
-        self.watch_node(hello.peer);
+        self.watches.add(hello.peer);
+        self.dial_due_watches(Instant::now());
         for frame in held {
             self.handle_frame(id, &frame);
         }
@@ -124,7 +144,7 @@ impl Host {
     pub(super) fn end_lives_before(&mut self, peer: Peer) {
         for (other, connection) in self.peers.take_lives_until(peer) {
             connection.close(CloseCode::REPLACED, "replaced by a newer connection from this peer");
-            self.step(NodeEvent::PeerDown(other));
+            self.step(Input::PeerDown(other));
         }
     }
 
@@ -140,7 +160,7 @@ impl Host {
             _ => None,
         };
         match &refusal {
-            _ if !known.is_knock => mesh.close(node, reason, &mut self.rng),
+            _ if !known.is_knock => mesh.close(node, reason, self.machine.rng()),
             Some(refusal) => mesh.knock_in_vain(node, refusal.clone()),
             None => {}
         }

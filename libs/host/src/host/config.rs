@@ -1,0 +1,53 @@
+//! Everything that a node is started with.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use common::Knobs;
+use common::transport::tls::ServerTls;
+use logserver::driver::Options as DriverOptions;
+
+use super::{ApiOptions, ArchiveOptions, GatewayOptions, NetworkOptions, Place, ReloadOptions};
+use crate::access::Access;
+use crate::register::RegisterOptions;
+
+#[doc(hidden)]
+pub struct Config {
+    pub directory: PathBuf,
+    pub knobs: Knobs,
+    pub disk: DriverOptions,
+    /// `None` for a standalone node.
+    pub place: Option<Place>,
+    /// `None` for a node that has joined.
+    pub register: Option<RegisterOptions>,
+    /// How long the loop may poll for work before it sleeps.
+    pub idle_poll: Duration,
+
+    pub listen: SocketAddr,
+    pub network: NetworkOptions,
+    /// Without it, the certificate is that of `place`, or a development one.
+    pub tls: Option<ServerTls>,
+    /// Further names and addresses for a development certificate.
+    pub names: Vec<String>,
+    /// Without it, every client may do everything.
+    pub access: Option<Access>,
+    pub reload: ReloadOptions,
+
+    /// The pause between retention passes. Zero turns them off.
+    pub retention_pass: Duration,
+    pub archive: Option<ArchiveOptions>,
+    pub http: Option<HttpOptions>,
+    pub kafka: Option<GatewayOptions>,
+    pub api: Option<ApiOptions>,
+}
+
+#[derive(Clone, Copy)]
+#[doc(hidden)]
+pub struct HttpOptions {
+    pub listen: SocketAddr,
+    /// With the node's certificate.
+    pub uses_tls: bool,
+    /// Shows records to everyone who reaches the listener.
+    pub shows_records: bool,
+}

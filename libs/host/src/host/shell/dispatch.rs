@@ -1,0 +1,235 @@
+//! Passes the network's events on: hellos to the peers, and other messages to a service or the node.
+
+use bytes::Bytes;
+use common::message::{Hello, Refused};
+use common::transport::{CloseCode, CloseReason, ConnectionId, Event};
+use common::wire::{self, Envelope, WireError};
+use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
+use node::internal::Input;
+
+use super::Shell;
+use crate::access::Principal;
+use crate::host::guard::Lookup;
+use crate::host::mesh::is_shutdown;
+use crate::host::monitor::SUMMARY_REQUEST;
+use crate::host::peers::{Known, nobody, send_on};
+
+/// One log filter selects both directions of the traffic.
+const TARGET: &str = "millrace_host::host::peers";
+/// From this protocol on, clients mark the idempotency ids that they generate.
+const GENERATED_IDS_PROTOCOL: u16 = 4;
+
+impl Shell {
+    pub(super) fn handle_event(&mut self, event: Event) {
+        match event {
+            Event::Opened(connection) => {
+                self.peers.insert(Known::new(connection, self.credentials.revocation()));
+            }
+            Event::Frames(inbound) => {
+                let id = inbound.connection;
+                self.machine.freeze_clocks();
+                for frame in inbound.into_frames() {
+                    self.handle_frame(id, &frame);
+                }
+                self.machine.resume_clocks();
+            }
+            Event::Closed { connection, reason } => {
+                tracing::debug!(target: TARGET, %connection, %reason, "closed");
+                self.handle_closed(connection, &reason);
+            }
+            Event::Refused { remote, reason } => {
+                tracing::info!(target: TARGET, %remote, %reason, "refused");
+                if let (Some(mesh), CloseReason::Tls(_)) = (&mut self.mesh, &reason) {
+                    mesh.count_refused();
+                }
+            }
+            Event::Dialed { token, outcome } => self.handle_dialed(token, outcome),
+        }
+    }
+
+    pub(super) fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+        let Some((known, gone)) = self.peers.remove(id) else {
+            if let Some(mesh) = &self.mesh {
+                self.watches.handle_closed(id, reason, mesh, &self.network);
+            }
+            return;
+        };
+        self.handle_node_closed(&known, reason);
+        if let Some(peer) = gone {
+            self.step(Input::PeerDown(peer));
+            if !known.is_client && is_shutdown(reason) {
+                self.step(Input::PeerDead(peer));
+            }
+        }
+    }
+
+    pub(super) fn handle_frame(&mut self, id: ConnectionId, frame: &Bytes) {
+        let Some(known) = self.peers.get(id) else { return };
+        // A peer that has not said who it is can only say that.
+        let peer = known.peer.unwrap_or_else(nobody);
+        let waits_for_hello = known.dialed.is_some() && known.peer.is_none();
+        match wire::decode(frame, peer, self.peers.me.node) {
+            Ok(envelope)
+                if waits_for_hello && !matches!(envelope.message, Message::NodeHello(_)) =>
+            {
+                self.hold_back(id, frame);
+            }
+            Ok(envelope) => self.handle_envelope(id, envelope),
+            Err(error @ WireError::Malformed(_)) => {
+                tracing::info!(target: TARGET, connection = %id, %error, "closing");
+                known.connection.close(CloseCode::PROTOCOL, &error.to_string());
+            }
+            Err(error @ WireError::Unsupported { from, .. }) => {
+                let to = peer.endpoint(from);
+                let refused = Refused { request: RequestId::ZERO, refusal: error.refusal() };
+                let from = self.peers.me.endpoint(Role::Node);
+                let message = refused.into();
+                send_on(&known.connection, &Envelope { from, to, epoch: Epoch::ZERO, message });
+            }
+        }
+    }
+
+    fn handle_envelope(&mut self, id: ConnectionId, envelope: Envelope) {
+        let Some(known) = self.peers.get(id) else { return };
+        let Envelope { from, to, epoch, message } = &envelope;
+        tracing::trace!(target: TARGET, ?from, ?to, %epoch, message = message.name(), "in");
+        match &envelope.message {
+            Message::Hello(hello) => return self.handle_hello(id, *hello),
+            Message::NodeHello(_) if !self.peers.may_be_node(&known.connection) => {
+                return self.peers.refuse_node_hello(&known.connection);
+            }
+            Message::NodeHello(hello) => return self.handle_node_hello(id, hello),
+            _ => {}
+        }
+        if known.peer.is_none() {
+            return known
+                .connection
+                .close(CloseCode::PROTOCOL, "the first message must be a hello");
+        }
+        if known.is_client && envelope.from.role != Role::Client {
+            let role = envelope.from.role;
+            return known
+                .connection
+                .close(CloseCode::IDENTITY, &format!("a client cannot send as {role:?}"));
+        }
+        if known.caller.is_some() {
+            return self.authorize([(id, envelope, None)]);
+        }
+        self.dispatch(id, envelope);
+    }
+
+    /// Dispatches, refuses or holds messages that the policy applies to.
+    pub(super) fn authorize(
+        &mut self,
+        messages: impl IntoIterator<Item = (ConnectionId, Envelope, Option<Lookup>)>,
+    ) {
+        for (id, envelope, lookup) in messages {
+            if let Some(envelope) = self.peers.judge(id, envelope, lookup, &self.machine) {
+                self.dispatch(id, envelope);
+            }
+        }
+        if let (Some(guard), Some(lookups)) = (&mut self.peers.guard, &self.services.names) {
+            guard.start_lookup(lookups);
+        }
+    }
+
+    /// Hands a message of a known peer to its receiver.
+    fn dispatch(&mut self, id: ConnectionId, mut envelope: Envelope) {
+        let Some(known) = self.peers.get(id) else { return };
+        if let Message::Join(join) = &envelope.message {
+            let chain = known.connection.peer_certificates();
+            let vouched = match &self.mesh {
+                Some(mesh) => mesh.vouch_for(&chain, &join.card),
+                None => Err("a standalone node cannot be joined".to_owned()),
+            };
+            if let Err(why) = vouched {
+                let refusal = Refusal::new(Code::NotVouched, why);
+                return self.peers.refuse(envelope.from, join.request, refusal);
+            }
+        }
+        if let Message::Configure(asked) = &envelope.message
+            && let Some(old) = self.peers.node_below(envelope.message.protocol())
+        {
+            let why =
+                format!("{old} runs a release that does not know this setting; upgrade it first");
+            return self.peers.refuse(
+                envelope.from,
+                asked.request,
+                Refusal::new(Code::Unsupported, why),
+            );
+        }
+        if let Message::CommitRequest(request) = &mut envelope.message
+            && let Some(old) = self.peers.node_without_zstd()
+            && common::transaction::changes_compression(request)
+        {
+            let why = format!("{old} last ran a release without compression; upgrade it first");
+            **request =
+                common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
+        }
+        if self.services.archive.as_ref().is_some_and(|archive| archive.refuses_commits())
+            && let Some(request) = envelope.message.commit_request()
+            && !request.sections.is_empty()
+        {
+            let refusal = Refusal::new(Code::Overloaded, "the node is stopping");
+            envelope.message = common::transaction::refused(request, &refusal).into();
+        }
+        if let Message::ReadRows(read) = &envelope.message {
+            if let Err(refusal) = self.services.tables.submit(envelope.from, read) {
+                self.peers.refuse(envelope.from, read.request, refusal);
+            }
+            return;
+        }
+        if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
+            return self.handle_status(envelope.from, status.request);
+        }
+        if let (Message::StatusReply(reply), Role::Node) = (&envelope.message, envelope.from.role) {
+            return match reply.request {
+                SUMMARY_REQUEST => self.monitor.handle_summary(envelope.from.node, reply),
+                _ => self.machine.handle_readiness_reply(reply),
+            };
+        }
+        let is_too_old = !known.is_client && known.protocol < self.machine.node().protocol_needed();
+        if is_too_old && envelope.to.role == Role::Leader {
+            // If the leader heard of it, it would be given roles that it cannot be told of.
+            let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
+            return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
+        }
+        let id = match &envelope.message {
+            Message::FindId(find) => Some(find.id),
+            other => other.commit_request().and_then(|request| request.id),
+        };
+        let is_client = known.is_client;
+        let is_old_node = !is_client && known.protocol == 1;
+        if is_client && id.is_some_and(|id| !id.is_generated()) {
+            let principal = match &known.caller {
+                Some(caller) => caller.principal.id_owner(),
+                None if self.peers.guard.is_some() => Principal::Node.id_owner(),
+                None => 0,
+            };
+            let scope = IdScope::new(principal, known.protocol >= GENERATED_IDS_PROTOCOL);
+            self.step(Input::IdScope(envelope.from.peer(), scope));
+        }
+        if !is_client {
+            self.greet_waiting_clients();
+        }
+        if is_old_node && matches!(envelope.message, Message::Locked(_)) {
+            let message = common::message::LockSource::OldRelease.into();
+            self.step(Input::Message(Envelope { message, ..envelope }));
+        }
+        self.step(Input::Message(envelope));
+    }
+
+    /// Answers the client hellos that have waited since the start.
+    pub(super) fn greet_waiting_clients(&mut self) {
+        for (id, hello) in self.peers.take_waiting_hellos() {
+            self.handle_hello(id, hello);
+        }
+    }
+
+    fn handle_hello(&mut self, id: ConnectionId, hello: Hello) {
+        if let Some(protocol) = self.peers.admit_client(id, hello, self.mesh.is_some()) {
+            self.end_lives_before(hello.peer);
+            self.peers.name(id, hello.peer, true, protocol);
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! The event loop, which moves inputs and actions between the node and the other parts.
+//!
+//! ```text
+//!   connections --events--> +-------------------------------+ --submit--> disk thread (io_uring)
+//!   disk thread --notify--> |  the loop: one task of one    | --ask-----> register thread
+//!   register   --answers--> |  current-thread runtime       | --try_send-> connections
+//!   sleep      -----------> |  inputs, then timers, actions |
+//!   proxy threads --jobs--> +-------------------------------+ --jobs----> proxy threads
+//! ```
+//!
+//! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
+//! one burst is in one batch. The actions of a step are carried out in their order at once.
+
+mod dispatch;
+mod nodes;
+mod observe;
+mod open;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use common::archive::Response;
+use common::register::RegisterAnswer;
+use common::transport::CloseCode;
+use common::wire::{ARCHIVE_PROTOCOL, Envelope};
+use common::{Epoch, Halt, Note, Role, Time};
+use futures_util::future::LocalBoxFuture;
+use node::Readiness;
+use node::internal::{Action, Input};
+
+use super::credentials::Credentials;
+use super::disk::Disk;
+use super::idle::IdlePoll;
+use super::machine::Machine;
+use super::mesh::Mesh;
+use super::monitor::Monitor;
+use super::network::{NODE_DIAL_DEADLINE, Network};
+use super::peers::Peers;
+use super::process;
+use super::proxy_threads::ProxyThreads;
+use super::register::RegisterThread;
+use super::rejoin::RefusedNode;
+use super::reload::Loaded;
+use super::report::Meters;
+use super::service::ServiceEvent;
+use super::services::{Listeners, Services};
+use super::timers::Timers;
+use super::watch::Watches;
+use crate::register::corruption;
+
+/// Network events that one turn takes before timers get theirs.
+const EVENTS_PER_TURN: usize = 64;
+/// Timers that one turn fires before events get theirs.
+const TIMERS_PER_TURN: usize = 256;
+/// How long a stop may take before the process ends anyway.
+const STOP_DEADLINE: Duration = Duration::from_secs(10);
+/// How long the end waits for other nodes to take what was said to them last: that another one may lead.
+const DRAIN_DEADLINE: Duration = Duration::from_millis(500);
+
+/// A node with everything that does its I/O.
+#[doc(hidden)]
+pub struct Shell {
+    machine: Machine,
+    timers: Timers,
+    peers: Peers,
+    /// `None` on a standalone node.
+    mesh: Option<Mesh>,
+    watches: Watches,
+    network: Network,
+    proxy_threads: ProxyThreads,
+    /// These two come before the disk, so that they have ended when the lock on the directory is released.
+    register: Option<RegisterThread>,
+    services: Services,
+    disk: Disk,
+    credentials: Credentials,
+    meters: Meters,
+    monitor: Monitor,
+    idle: IdlePoll,
+    /// A reused buffer. It is empty between steps.
+    actions: Vec<Action>,
+    /// Something was sent in this turn.
+    has_sent: bool,
+    halt: Option<Halt>,
+    next_tick: Instant,
+}
+
+impl Shell {
+    /// Runs until the node halts. `stop` asks for a graceful end, and `serving` is called when the first
+    /// epoch serves. The boxes make this crate compile the loop, so it is optimised even where the caller is
+    /// not.
+    #[inline(never)]
+    pub fn run<'a>(
+        &'a mut self,
+        stop: LocalBoxFuture<'a, ()>,
+        serving: Box<dyn FnOnce(&str) + 'a>,
+    ) -> LocalBoxFuture<'a, Halt> {
+        Box::pin(self.run_loop(stop, serving))
+    }
+
+    /// Where native clients connect.
+    pub fn address(&self) -> std::io::Result<String> {
+        self.network.address()
+    }
+
+    pub fn listeners(&self) -> Listeners {
+        self.services.listeners()
+    }
+
+    pub fn disk_info(&self) -> String {
+        self.disk.driver().info().to_string()
+    }
+
+    pub fn refused_node(&self) -> RefusedNode {
+        let peers = self.mesh.iter().flat_map(Mesh::nodes).cloned().collect();
+        RefusedNode { me: self.peers.me, peers, was_serving: self.machine.is_serving() }
+    }
+
+    pub(super) async fn run_loop(
+        &mut self,
+        stop: impl Future<Output = ()>,
+        serving: impl FnOnce(&str),
+    ) -> Halt {
+        let mut stop = std::pin::pin!(stop);
+        let (mut stop_by, mut serving) = (None, Some(serving));
+        let mut is_stopping = false;
+        self.peers.recognize_members(self.mesh.as_ref());
+        self.network.listen_on_tcp(self.services.gateway_address());
+        self.step(Input::Start);
+        loop {
+            while let Some(job) = self.proxy_threads.try_take() {
+                self.step(Input::ProxyJob(job));
+            }
+            self.take_completions();
+            self.take_events();
+            // Answers leave before consumers are served, which a timer asks for; and what has come meanwhile
+            // is on its way to the disk before that.
+            if self.flush_sent().await {
+                self.take_completions();
+                self.take_events();
+                self.flush_sent().await;
+            }
+            self.fire_timers();
+            if let Some(halt) = self.halt.take() {
+                self.close(&halt).await;
+                return halt;
+            }
+            if serving.is_some() && self.machine.is_serving() && self.start_services() {
+                self.announce(serving.take());
+            }
+            if is_stopping && stop_by.is_none() && self.poll_archive_stop() {
+                stop_by = Some(Instant::now() + STOP_DEADLINE);
+                self.step(Input::ShutDown);
+                continue;
+            }
+            self.dial_nodes();
+            let idle_since = Instant::now();
+            self.tick(idle_since);
+            self.start_proxy_jobs();
+            if self.services.archive.is_some() {
+                self.step(Input::DispatchArchiveRequests);
+            }
+            let delayed = self.peers.send_delayed(idle_since);
+            let has_work = self.poll_for_work(idle_since).await;
+            let timer = self.timers.next_at().map(|at| self.machine.instant_of(at));
+            let dial = self.mesh.as_ref().and_then(Mesh::next_due);
+            let next = timer.into_iter().chain(dial).chain(delayed).chain([self.next_tick]).min();
+            tokio::select! {
+                biased;
+                () = &mut stop, if !is_stopping => is_stopping = true,
+                () = sleep_until(stop_by), if stop_by.is_some() => {
+                    let detail = "shutdown timed out".to_owned();
+                    return Halt { reason: "stop_timed_out", detail };
+                }
+                Some(loaded) = self.credentials.next_reload() => self.handle_reload(loaded),
+                // A flood of network events must not delay these two.
+                answer = next_answer(&mut self.register) => self.handle_register(answer),
+                event = self.services.next_event() => self.handle_service_event(event),
+                Some(event) = self.network.events.recv() => self.handle_event(event),
+                () = self.disk.completed() => {}
+                () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
+                () = std::future::ready(()), if has_work => {}
+                () = sleep_until(next) => {}
+            }
+            self.idle.waited(idle_since);
+        }
+    }
+
+    /// The shell's own periodic work, when it is due.
+    fn tick(&mut self, now: Instant) {
+        if now < self.next_tick {
+            return;
+        }
+        self.next_tick = now + Readiness::INTERVAL;
+        self.credentials.warn_of_expiry(now);
+        let throttles = self.peers.all_mut().flat_map(|known| &mut known.throttle);
+        throttles.for_each(|throttle| throttle.forget_lost_pulls(now));
+        if now >= self.machine.instant_of(Time::ZERO) + NODE_DIAL_DEADLINE {
+            self.greet_waiting_clients();
+        }
+        if let Some(request) = self.machine.poll_readiness() {
+            self.peers.send(&request);
+        }
+        self.dial_due_watches(now);
+        let is_waiting = self.disk.driver().is_waiting_for_space();
+        self.step(Input::WaitingForSpace(is_waiting));
+        if self.monitor.take_due(now) {
+            self.observe(now);
+        }
+        for poll in self.monitor.polls(now, self.peers.me.endpoint(Role::Node)) {
+            self.peers.send(&poll);
+        }
+    }
+
+    /// Lets the connections send, if they have anything.
+    async fn flush_sent(&mut self) -> bool {
+        let has_sent = std::mem::take(&mut self.has_sent);
+        if has_sent {
+            tokio::task::yield_now().await;
+        }
+        has_sent
+    }
+
+    /// Says once that the first epoch serves, and where.
+    fn announce(&self, serving: Option<impl FnOnce(&str)>) {
+        if let (Some(serving), Ok(address)) = (serving, self.address()) {
+            serving(&address);
+        }
+    }
+
+    /// Returns false while the archive's location is being checked.
+    fn start_services(&mut self) -> bool {
+        if let Some(archive) = &mut self.services.archive {
+            if !archive.poll_start(self.machine.node()) {
+                return false;
+            }
+            // The archiver must know of this node's evictions.
+            self.observe(Instant::now());
+        }
+        let started = self.services.all().try_for_each(|service| service.serve());
+        self.halt_on_error(started);
+        true
+    }
+
+    /// Whether the node may shut down. Until then, the archive needs recent reports of the other nodes.
+    fn poll_archive_stop(&mut self) -> bool {
+        let Some(archive) = &mut self.services.archive else { return true };
+        let is_done = archive.poll_stop(self.machine.node());
+        if !is_done {
+            self.monitor.refresh_soon();
+        }
+        is_done
+    }
+
+    fn handle_service_event(&mut self, event: ServiceEvent) {
+        match event {
+            ServiceEvent::Status(request) => request.answer(self.report()),
+            ServiceEvent::Names(found) => {
+                let guard = self.peers.guard.as_mut().expect("only a guard looks names up");
+                let held = guard.finish_lookup(found);
+                self.authorize(held);
+            }
+            ServiceEvent::Rows(responses) => {
+                let from = self.peers.me.endpoint(Role::Node);
+                for (to, message) in responses {
+                    self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
+                }
+                self.has_sent = true;
+            }
+            ServiceEvent::Archive(id, mut response) => {
+                // Such a node could not copy or serve a stream with evictions.
+                if let Response::Checked(_, evictions) = &mut response
+                    && self.peers.node_below(ARCHIVE_PROTOCOL).is_some()
+                {
+                    evictions.clear();
+                }
+                self.step(Input::Archive(id, response));
+            }
+            ServiceEvent::Progress => {}
+            ServiceEvent::Halt(halt) => self.halt_on_error(Err(halt)),
+        }
+    }
+
+    fn handle_reload(&mut self, loaded: Loaded) {
+        let services = self.services.all().collect();
+        self.credentials.replace(loaded, &self.network, self.mesh.as_mut(), services);
+    }
+
+    fn start_proxy_jobs(&mut self) {
+        if self.proxy_threads.count() == 0 {
+            return;
+        }
+        if self.machine.node().has_proxy_backlog() {
+            self.await_proxy_jobs();
+        }
+        self.step(Input::DispatchProxyJobs);
+        self.network.endpoint().set_busy(self.proxy_threads.is_running());
+    }
+
+    fn await_proxy_jobs(&mut self) {
+        while let Some(job) = self.proxy_threads.take() {
+            self.step(Input::ProxyJob(job));
+        }
+    }
+
+    /// Looks for work for a moment before the loop sleeps: with few clients, being woken again and again
+    /// takes as long as the flushes. Whether there is any.
+    async fn poll_for_work(&mut self, since: Instant) -> bool {
+        while !self.has_work() {
+            if self.proxy_threads.is_running() || !self.idle.looks_on(since) {
+                return false;
+            }
+            // The connections' tasks get their turn; if nothing came of it, whoever else wants the core.
+            tokio::task::yield_now().await;
+            if !self.has_work() {
+                let given = Instant::now();
+                std::thread::yield_now();
+                self.idle.gave_way(given);
+            }
+        }
+        true
+    }
+
+    fn has_work(&self) -> bool {
+        let is_due = self.timers.next_at().is_some_and(|at| at <= self.machine.now());
+        is_due
+            || self.disk.driver().has_completions()
+            || !self.network.events.is_empty()
+            || self.services.tables.has_responses()
+    }
+
+    async fn close(&mut self, halt: &Halt) {
+        self.services.stop_writers();
+        let mut drains = tokio::task::JoinSet::new();
+        for connection in self.peers.nodes() {
+            let (connection, reason) = (connection.clone(), halt.reason);
+            drains.spawn(async move {
+                connection.drain(CloseCode::SHUTDOWN, reason, DRAIN_DEADLINE).await
+            });
+        }
+        while drains.join_next().await.is_some() {}
+        self.network.endpoint().close(CloseCode::SHUTDOWN, halt.reason);
+        self.network.endpoint().wait_idle(Duration::from_millis(500)).await;
+    }
+
+    fn take_completions(&mut self) {
+        let submitted = self.disk.drain();
+        self.halt_on_error(submitted);
+        while let Some(completion) = self.disk.next_completion() {
+            self.step(Input::Disk(completion));
+        }
+        self.halt_on_error(self.disk.check_alive());
+    }
+
+    /// The first reason to halt stays.
+    fn halt_on_error(&mut self, result: Result<(), Halt>) {
+        if let Err(halt) = result {
+            self.halt.get_or_insert(halt);
+        }
+    }
+
+    /// Retrying cannot cure a corrupt register. Health probes do not come here, so a live epoch continues.
+    fn handle_register(&mut self, answer: RegisterAnswer) {
+        let Some(what) = corruption(&answer.outcome) else {
+            return self.step(Input::Register(answer));
+        };
+        let detail = format!("{what}; stop all nodes and run `millrace cluster recover`");
+        self.halt.get_or_insert(Halt { reason: "corrupt_register", detail });
+    }
+
+    fn take_events(&mut self) {
+        for _ in 0..EVENTS_PER_TURN {
+            let Ok(event) = self.network.events.try_recv() else { return };
+            self.handle_event(event);
+        }
+    }
+
+    fn fire_timers(&mut self) {
+        // What a timer asks for behind its step has to wait for whatever has come meanwhile.
+        let now = self.machine.now();
+        for _ in 0..TIMERS_PER_TURN {
+            let Some(key) = self.timers.take_due(now) else { return };
+            if key.role == Role::Node {
+                self.step(Input::CpuTime(Duration::from_micros(process::cpu_us())));
+            }
+            self.step(Input::Timer(key));
+        }
+    }
+
+    fn step(&mut self, input: Input) {
+        let mut actions = std::mem::take(&mut self.actions);
+        self.machine.step(input, &mut actions);
+        for action in actions.drain(..) {
+            self.carry_out(action);
+        }
+        self.actions = actions;
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Send(envelope) => {
+                self.has_sent = true;
+                self.peers.send(&envelope);
+            }
+            Action::Arm { key, at } => self.timers.arm(key, at),
+            Action::Disarm(key) => self.timers.disarm(key),
+            Action::Disk(request) => {
+                let submitted = self.disk.submit(request);
+                self.halt_on_error(submitted);
+            }
+            Action::Register(request) => {
+                let asked = self.register.as_mut().map(|register| register.ask(request));
+                if !matches!(asked, Some(Ok(()))) {
+                    let detail = "the register thread has stopped".to_owned();
+                    self.halt.get_or_insert(Halt { reason: "register_ended", detail });
+                }
+            }
+            Action::Archive(id, request) => {
+                let archive =
+                    self.services.archive.as_ref().expect("requests are dispatched for it");
+                self.halt_on_error(archive.submit(id, *request));
+            }
+            Action::ProxyJob(job) => self.proxy_threads.submit(job),
+            Action::Halt(halt) => {
+                self.halt.get_or_insert(halt);
+            }
+            Action::Note(by, note) => {
+                if let Note::Warning { code, detail } = &note {
+                    tracing::warn!(?by, code, "{detail}");
+                }
+                if let Note::RoleChanged { role: Role::Proxy(index), began: true, .. } = note {
+                    self.make_room_for_proxy(index);
+                }
+                self.meters.count(by, &note);
+                self.monitor.note(&note);
+            }
+            Action::Members(joined) => {
+                if let Some(mesh) = &mut self.mesh {
+                    mesh.take_joined(&joined);
+                }
+                self.peers.recognize_members(self.mesh.as_ref());
+            }
+            Action::Mark(mark) => tracing::trace!(mark = mark.name()),
+        }
+    }
+}
+
+/// The register's next answer; never, where there is no register.
+async fn next_answer(register: &mut Option<RegisterThread>) -> RegisterAnswer {
+    match register {
+        Some(register) => register.answer().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn sleep_until(at: Option<Instant>) {
+    match at {
+        Some(at) => tokio::time::sleep_until(at.into()).await,
+        None => std::future::pending().await,
+    }
+}

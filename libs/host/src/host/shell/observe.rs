@@ -1,0 +1,57 @@
+//! Collects the status from the shell's parts, and feeds the monitor with it.
+
+use std::time::Instant;
+
+use common::message::StatusReply;
+use common::wire::Envelope;
+use common::{Endpoint, Epoch, RequestId, Role};
+use status::Status;
+
+use super::Shell;
+use crate::host::mesh::Mesh;
+use crate::host::monitor::SUMMARY_REQUEST;
+use crate::host::process;
+use crate::host::register::RegisterThread;
+
+impl Shell {
+    pub(super) fn handle_status(&mut self, to: Endpoint, request: RequestId) {
+        let wants_summary = to.role == Role::Node && request == SUMMARY_REQUEST;
+        let summary = wants_summary.then(|| self.monitor.encoded_summary()).flatten();
+        let json = summary.unwrap_or_else(|| self.report().to_json().to_string());
+        let from = self.machine.node().peer().endpoint(Role::Node);
+        let message = StatusReply { request, json }.into();
+        self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });
+    }
+
+    /// The node's status.
+    pub(super) fn report(&mut self) -> Status {
+        let mut report = self.local_report();
+        report.health = Some(self.monitor.overview(report.clone()).health());
+        report.process = process::internal::usage();
+        report
+    }
+
+    /// The part of it that needs neither other nodes nor `/proc`.
+    fn local_report(&mut self) -> Status {
+        self.await_proxy_jobs();
+        let mut status = self.machine.report();
+        self.disk.report(&mut status);
+        self.meters.report(&mut status);
+        self.network.report(&mut status);
+        self.peers.report(&mut status);
+        self.credentials.report(&mut status);
+        self.services.all().for_each(|service| service.report(&mut status));
+        status.register = self.register.as_ref().map(RegisterThread::report);
+        status.cluster = self.mesh.as_ref().map(Mesh::report);
+        status.proxy_threads = self.proxy_threads.report();
+        status.counters.log_lines_dropped = crate::stderr::dropped_count();
+        status
+    }
+
+    pub(super) fn observe(&mut self, now: Instant) {
+        let status = self.local_report();
+        let cluster = self.monitor.overview(status);
+        self.services.archive.iter().for_each(|archive| archive.note_nodes(&cluster));
+        self.monitor.observe(now, cluster);
+    }
+}

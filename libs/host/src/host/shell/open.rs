@@ -1,0 +1,128 @@
+//! Opens everything that a node needs before it runs.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use common::{Peer, Prng};
+use node::Node;
+use sequencer::leader::Topology;
+
+use super::Shell;
+use crate::host::ages::AgesFile;
+use crate::host::config::Config;
+use crate::host::credentials::{Credentials, certificates};
+use crate::host::disk::Disk;
+use crate::host::guard::Guard;
+use crate::host::idle::IdlePoll;
+use crate::host::machine::Machine;
+use crate::host::mesh::Mesh;
+use crate::host::monitor::Monitor;
+use crate::host::network::Network;
+use crate::host::peers::Peers;
+use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
+use crate::host::register::RegisterThread;
+use crate::host::reload::Reloader;
+use crate::host::services::Services;
+use crate::host::{ApiOptions, GatewayOptions, Place, directory, seed};
+use crate::identity::{self, Claim, check_format, id_in_log};
+use crate::own_client::OwnClient;
+
+impl Shell {
+    /// Needs a running tokio runtime.
+    pub fn open(config: &Config) -> Result<Self> {
+        let directory = &config.directory;
+        let place = config.place.as_ref();
+        // A newer format is refused before anything is changed.
+        check_format(directory)?;
+        let ages = AgesFile::open(directory)?;
+        config.knobs.check().map_err(anyhow::Error::msg)?;
+        directory::prepare(directory).with_context(|| directory.display().to_string())?;
+        // The lock on the log directory is the lock on the whole node, so it comes first.
+        let disk = Disk::open(&directory.join("log"), &config.disk)?;
+        let mut rng = Prng::new(seed());
+        let fresh = Claim::Fresh(rng.next());
+        let claim = place.map_or(fresh, |place| Claim::Defined(place.node, &place.cluster));
+        let peer = identity::begin_life(directory, claim)?;
+        let register = config
+            .register
+            .as_ref()
+            .map(|options| RegisterThread::start(options, directory))
+            .transpose()?;
+
+        let tls = certificates(config)?;
+        let reloader = Reloader::start(config, &tls.accepting, &tls.own_client)?;
+        let network = Network::bind(config, &tls)?;
+        let credentials = Credentials::new(config, tls.accepting, reloader)?;
+
+        let bound = network.endpoint().local_addr().unwrap_or(config.listen);
+        let nodes = place.map(Place::addresses).unwrap_or_default();
+        let guard = credentials.access().map(Guard::new);
+        let peers = Peers::new(peer, nodes.len() > 1, guard, network.options().connections_max);
+        let client = OwnClient::new(tls.own_client, bound, nodes, &config.knobs);
+        let monitor = Monitor::default();
+        let services = Services::start(peer.node, config, ages, &credentials, &monitor, client)?;
+
+        let proxy_threads =
+            ProxyThreads::start(config.network.proxy_thread_count(), &config.knobs)?;
+        let mut node = new_node(peer, place, directory, proxy_threads.count())?;
+        if let Some(archive) = &config.archive {
+            node = node.with_archive(archive.budget_bytes);
+        }
+        let mut shell = Self {
+            mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
+            machine: Machine::new(node, config.knobs.clone(), rng),
+            timers: Default::default(),
+            peers,
+            watches: Default::default(),
+            network,
+            proxy_threads,
+            register,
+            services,
+            disk,
+            credentials,
+            meters: Default::default(),
+            monitor,
+            idle: IdlePoll::new(config.idle_poll),
+            actions: Vec::new(),
+            has_sent: false,
+            halt: None,
+            next_tick: Instant::now(),
+        };
+        config.kafka.clone().map(|options| shell.bind_gateway(options, config)).transpose()?;
+        config.api.map(|options| shell.start_api(options)).transpose()?;
+        Ok(shell)
+    }
+
+    pub(crate) fn bind_gateway(
+        &mut self,
+        options: GatewayOptions,
+        config: &Config,
+    ) -> Result<String> {
+        self.services.bind_gateway(options, config, &self.credentials, &self.network)
+    }
+
+    pub(crate) fn start_api(&mut self, options: ApiOptions) -> Result<SocketAddr> {
+        self.services.start_api(options, self.machine.knobs(), &self.credentials)
+    }
+}
+
+fn new_node(
+    peer: Peer,
+    place: Option<&Place>,
+    directory: &Path,
+    proxy_threads: usize,
+) -> Result<Node> {
+    let node = match place {
+        Some(place) => Node::new(peer, place.leads.clone())
+            .with_cluster_log(id_in_log(directory, peer.node)?)
+            .with_peers(place.nodes.iter().map(|known| known.id))
+            .of_cluster(place.cluster.clone(), place.addresses()),
+        None => {
+            let proxies = vec![peer.node; proxy_threads.max(1)];
+            Node::new(peer, Some(Topology { proxies, ..Topology::single(peer.node) }))
+        }
+    };
+    Ok(if proxy_threads > 0 { node.with_proxy_jobs(JOB_BYTES_MIN) } else { node })
+}
