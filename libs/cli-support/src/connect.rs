@@ -1,6 +1,7 @@
 //! Reaching a cluster from the command line.
 
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -147,6 +148,14 @@ pub async fn find_stream(client: &Client, name: &str) -> Result<StreamId> {
 /// # Errors
 /// The verb's own.
 pub fn block_on<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut runtime = Builder::new_current_thread();
-    runtime.enable_all().build_local(LocalOptions::default())?.block_on(run)
+    let run = Box::pin(run);
+    let mut result = None;
+    block_on_boxed(Box::pin(async { result = Some(run.await) }))?;
+    result.expect("the future has ended")
+}
+
+/// Not generic, so the runtime is compiled once for all commands.
+fn block_on_boxed(run: Pin<Box<dyn Future<Output = ()> + '_>>) -> Result<()> {
+    Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?.block_on(run);
+    Ok(())
 }
