@@ -1,15 +1,11 @@
-//! Whether it pays for the loop to look for work for a moment before it sleeps.
+//! Decides whether the idle loop polls for work before it sleeps.
 //!
-//! ```text
-//! idle since --looks on, up to the limit--> sleeps --> work
-//!              only while the last wait was not much longer than that,
-//!              and not while others want the core
-//! ```
+//! Waking a thread takes a large part of the time of a flush. So the loop polls up to a time limit, if its
+//! previous wait was at most twice that limit. Otherwise it sleeps at once.
 //!
-//! To be woken takes a good part of a flush. So a loop that gets work again and again stays awake, and one
-//! that has nothing to do sleeps. Between two looks it gives way. Who gives way is woken by nobody: if
-//! another thread takes the core for long, whatever comes meanwhile waits for that thread, where a sleeper
-//! would have been woken at once, or on another core. So then the loop sleeps for some time.
+//! The loop yields the core between polls. New work does not wake a thread that has yielded, so on a
+//! contended core polling is slower than sleeping. After a slow yield, the loop does not poll for its next
+//! [`CROWDED_WAITS`] waits.
 
 use std::time::{Duration, Instant};
 

@@ -1,27 +1,24 @@
-//! The other nodes of the cluster: who dials whom, who is believed, and how each link stands.
+//! The links to the other nodes: when to dial, which hellos to accept, and the state of each link.
+//!
+//! Each pair of nodes has one connection, which the node with the lower id dials.
 //!
 //! ```text
-//!  n1 --dials--> n2          one connection for each pair: the lower id dials
-//!   `---dials--> n3 <--dials-- n2
-//!
-//!  dialing side   resting --dial--> dialing --lanes open--> greeting --NodeHello back--> up
-//!                    ^------- after a while, longer each time -'----------- closed ------'
-//!  accepting side waiting --NodeHello that is believed, answered--> up --closed--> waiting
-//!
-//!  n3, just started --knock: NodeHello--> n1   closes it and dials at once, or says why not
+//!  lower id    resting --backoff ends--> dialing --connected--> greeting --hello accepted--> up
+//!                 ^-------------------------'--- failed or closed --'------------------------'
+//!  higher id   waiting --hello accepted and answered--> up --closed--> waiting
 //! ```
 //!
 //! # Rules
-//! 1. The dialing side speaks first, and only the hello until it is answered. The answer may be overtaken by
-//!    frames of other lanes; those are held back until it is there.
-//! 2. A hello is believed when the peer's certificate is of the nodes' CA and for the name of the node that
-//!    it claims to be, the cluster has the same name, and no other life has been seen that says otherwise.
-//! 3. Nothing of an earlier life is taken once a later one has been seen. Two lives that count the same
-//!    differ in their stamp: the later of them to come is refused. It may come back with a higher
-//!    incarnation: see `rejoin`.
-//! 4. A new connection of a life that is linked already ends the old one, and the node hears of that first.
-//! 5. Who waits to be dialed knocks once, when it starts: nobody has to try in vain until it is found, and
-//!    it learns at once that it is not wanted.
+//! 1. The dialing node sends its hello first, and nothing else until the response. Frames that overtake the
+//!    response on other QUIC streams are held until it arrives.
+//! 2. A hello is accepted if it names this cluster, the nodes' CA has signed the peer's certificate for the
+//!    name of the claimed node, and rule 3 allows it.
+//! 3. An incarnation is refused once a newer one has connected. Two processes with the same incarnation
+//!    differ in their random stamps, and the second is refused. It may restart with a higher incarnation: see
+//!    `rejoin`.
+//! 4. A new connection of a linked incarnation replaces the old one. The node learns of the close first.
+//! 5. A starting node sends one hello, called a *knock*, to each node with a lower id. The receiver closes
+//!    that connection, and either dials back without its backoff or gives the reason for a refusal.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

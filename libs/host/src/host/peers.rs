@@ -1,17 +1,14 @@
-//! Connections and who is at their other end.
+//! The open connections of clients and nodes: their identities, and sending on them.
 //!
-//! ```text
-//! accepted --Hello both ways-------> a client --frames--> node
-//!     |----NodeHello, believed-----> a node ----frames--> node      see `mesh`
-//!     `- frames before the hello, a hello that lies, a protocol that differs: closed
-//! ```
+//! The first message identifies the peer: `Hello` for a client, or `NodeHello` for a node, which `mesh`
+//! verifies. Any other first message, a false identity or an unsupported protocol closes the connection.
 //!
-//! What a peer does not take breaks its connection: the queue of a lane has a limit of frames and one of
-//! bytes, a client's the transport's, a node's [`Mesh::link_queue_bytes_max`](super::mesh::Mesh). The loop
-//! never waits for one.
+//! The loop never waits for a peer. Each send queue has a limit of frames and of bytes, and a connection is
+//! closed when it exceeds one. Clients have the transport's limits, and nodes have
+//! [`Mesh::link_queue_bytes_max`](super::mesh::Mesh::link_queue_bytes_max).
 //!
-//! Only answers to a client's pulls are refused instead (`overloaded`) when they find no room: it may well be
-//! owed more than that, and asks again when it has taken what came before.
+//! A healthy client can request more records or rows than its queue holds. Such a response is replaced with
+//! the refusal `overloaded`, and the client retries after it has read the earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

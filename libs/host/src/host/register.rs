@@ -1,17 +1,12 @@
-//! The register's own thread: no disk, name look-up or handshake of a register ever holds the loop up.
+//! Runs the register's requests on a thread, so that its disk, DNS and handshakes never block the loop.
 //!
-//! ```text
-//!  the loop --RegisterRequest--> [requests, bounded] --> thread: one apply() at a time
-//!           <--RegisterAnswer--- [answers]            <--         and how it went, for status
-//!                                                            --> a read of its own where nobody asks
-//! ```
+//! Requests run one at a time and in order. That includes those that the leader has abandoned, because it
+//! learns their outcome from a later read.
 //!
-//! A healthy epoch asks nothing, so that the thread looks after a server by itself: status says that it has
-//! gone long before a recovery needs it.
+//! A serving epoch sends no requests, so the idle thread probes a shared register. The status then shows an
+//! outage before a recovery needs the register.
 //!
-//! Requests are carried out in their order, also those that the leader has given up: it goes by what it
-//! reads after them. Dropping this ends the thread: at once while it waits for a server, after the write
-//! while it waits for the file's disk.
+//! Dropping [`RegisterThread`] cancels a request to a server, and waits for a write to a file.
 
 use std::collections::VecDeque;
 use std::path::Path;
