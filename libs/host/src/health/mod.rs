@@ -17,11 +17,12 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) use self::events::Events;
-pub(crate) use self::history::{History, Sample};
 use status::{
     Health, Leadership, Level, Link, Members, NodeHealth, Plan, Problem, Status, Tolerance, Verdict,
 };
+
+pub(crate) use self::events::Events;
+pub(crate) use self::history::{History, Sample};
 
 /// The Kafka groups in one summary: those with the highest lag.
 const GROUPS_MAX: usize = 100;
