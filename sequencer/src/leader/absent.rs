@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use common::message::{CatchUp, CaughtUp, EpochPlan};
+use common::message::{CatchUp, CaughtUp};
 use common::register::Generation;
 use common::{Cx, Endpoint, Mark, NodeId, Peer, Role, Time};
 
@@ -24,7 +24,7 @@ const RETURN_FINDINGS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Returns {
     /// The log servers that the next plan takes back, each with the incarnation that has caught up.
-    pub(super) ready: BTreeMap<NodeId, Peer>,
+    ready: BTreeMap<NodeId, Peer>,
     /// The number of consecutive failed returns.
     failed: u32,
     /// No return starts before this time.
@@ -41,6 +41,18 @@ impl Returns {
     pub(super) fn take_ready(&mut self) -> BTreeMap<NodeId, Peer> {
         core::mem::take(&mut self.ready)
     }
+
+    /// Delays the next return, so that a log server that can never return does not keep ending epochs.
+    pub(super) fn note_failure(&mut self, cx: &mut Cx<'_>) {
+        cx.mark(Mark::ReturnFailed);
+        let rest = doubled(RETURN_FINDINGS * cx.knobs.finding_ms, self.failed);
+        self.failed += 1;
+        self.not_before = cx.now.plus(rest);
+    }
+
+    pub(super) const fn ready(&self) -> &BTreeMap<NodeId, Peer> {
+        &self.ready
+    }
 }
 
 impl Leader {
@@ -49,7 +61,7 @@ impl Leader {
         let Some(plan) = self.catch_up_plan() else { return };
         for node in &plan.absent {
             // If no generation in the register includes the node, it is unknown how much of its log is valid.
-            let Some((present, absent)) = boundary(&self.state.generations, *node) else {
+            let Some((present, absent)) = boundary(self.cluster.generations(), *node) else {
                 continue;
             };
             let catch_up = CatchUp {
@@ -70,35 +82,29 @@ impl Leader {
         caught_up: CaughtUp,
     ) {
         let is_serving = matches!(self.phase, Phase::Serving);
-        if is_serving && caught_up.is_near && self.is_being_added(from.node) {
+        if is_serving && caught_up.is_near && self.cluster.is_being_added(from.node) {
             return self.rebalance.set_near(from.peer(), true);
         }
         let Some(plan) = self.catch_up_plan() else { return };
         let is_absent = plan.absent.contains(&from.node);
-        let inherits = self.inherits_from(from.node).is_some();
+        let inherits = self.cluster.inherits_from(from.node).is_some();
         if !(is_absent || inherits) || !caught_up.is_near {
             return;
         }
-        let is_usable = self.connectivity.can_use(cx.me.node, from.node);
+        let is_usable = self.health.connectivity().can_use(cx.me.node, from.node);
         if cx.now < self.returns.not_before || !is_usable || self.is_excluded(cx, from.node) {
             return;
         }
         // A recovery that waits for `min_replicas` may need several log servers to return together.
         let mut ready = BTreeMap::from([(from.node, from.peer())]);
         if !is_serving {
-            self.replicas.caught_up.append(&mut ready);
-            ready.clone_from(&self.replicas.caught_up);
+            ready.clone_from(self.replicas.note_caught_up(from.peer()));
             if !self.has_minimum_with(cx, &ready) {
                 return;
             }
         }
         self.recover(cx, if inherits { "seat_inherited" } else { "log_server_returns" });
         self.returns.ready = ready;
-    }
-
-    /// Whether the plan takes back a log server that was not present in the last generation.
-    pub(super) fn takes_back_absent(&self, plan: &EpochPlan) -> bool {
-        plan.returning.iter().any(|node| !self.replicas.lagging.contains(node))
     }
 
     /// Whether `from` is being recruited as a returning log server.
@@ -110,28 +116,22 @@ impl Leader {
     /// Called when a recovery starts or restarts. A return has failed if its plan was not published.
     pub(super) fn note_failed_return_if_unwritten(&mut self, cx: &mut Cx<'_>) {
         let is_written = matches!(self.phase, Phase::Announcing { .. } | Phase::Serving);
-        if is_written || self.plan.as_ref().is_none_or(|plan| !self.takes_back_absent(plan)) {
+        if is_written
+            || self.plan.as_ref().is_none_or(|plan| !self.replicas.takes_back_absent(plan))
+        {
             return;
         }
-        self.note_failed_return(cx);
-    }
-
-    /// Delays the next return, so that a log server that can never return does not keep ending epochs.
-    pub(super) fn note_failed_return(&mut self, cx: &mut Cx<'_>) {
-        cx.mark(Mark::ReturnFailed);
-        let rest = doubled(RETURN_FINDINGS * cx.knobs.finding_ms, self.returns.failed);
-        self.returns.failed += 1;
-        self.returns.not_before = cx.now.plus(rest);
+        self.returns.note_failure(cx);
     }
 
     /// Called when the generation is published. Resets the delay if a log server has returned in it.
     pub(super) fn note_returned(&mut self, cx: &mut Cx<'_>) {
-        if self.plan.as_ref().is_some_and(|plan| self.takes_back_absent(plan)) {
+        if self.plan.as_ref().is_some_and(|plan| self.replicas.takes_back_absent(plan)) {
             cx.mark(Mark::LogServerReturned);
             let returned = self.plan.iter().flat_map(|plan| &plan.returning);
             if returned
                 .into_iter()
-                .any(|node| self.state.membership.seats.slot_of(*node).0 != node.0)
+                .any(|node| self.cluster.membership().seats.slot_of(*node).0 != node.0)
             {
                 cx.mark(Mark::SeatInherited);
             }

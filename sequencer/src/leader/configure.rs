@@ -7,14 +7,11 @@
 //!
 //! New role counts apply from the claimed epoch on. `rebalance` carries out a change of placement.
 
-use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
-use common::membership::{Membership, SlotId};
 use common::message::{Configure, MemberChanged, Refused};
-use common::placement::{Placement, SLOTS_MAX};
-use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
+use common::{Code, Cx, Endpoint, Epoch, Refusal};
 
 use super::members::{Change, Judgement};
-use super::{Leader, Phase, list};
+use super::{Leader, Phase};
 
 impl Leader {
     pub(super) fn handle_configure(
@@ -25,7 +22,7 @@ impl Leader {
         asked: Configure,
     ) {
         let Configure { request, wanted } = asked;
-        let membership = &self.state.membership;
+        let membership = self.cluster.membership();
         // A cluster below `min_replicas` has no serving epoch, but must accept a request to lower it.
         let is_short = matches!(self.phase, Phase::Waiting) || self.catch_up_plan().is_some();
         let minimum = membership.seats.configuration().min_replicas;
@@ -35,14 +32,14 @@ impl Leader {
         {
             Refusal::new(code, detail)
         } else {
-            match self.reconfigured(cx, membership, &wanted) {
+            match self.cluster.reconfigured(cx, membership, &wanted) {
                 // `state` comes from the register, so this configuration is already durable.
                 Ok(new) if new == *membership.seats.configuration() => {
-                    self.defer_to_operator(cx, &wanted);
+                    self.healing.defer_to_operator(cx, &self.liveness, &wanted);
                     return cx.send(from, epoch, MemberChanged { request });
                 }
                 Ok(_) => {
-                    self.defer_to_operator(cx, &wanted);
+                    self.healing.defer_to_operator(cx, &self.liveness, &wanted);
                     self.changes.push(Change::Configure(Box::new(wanted)));
                     self.recover(cx, "configured");
                     Refusal::new(Code::Recovering, "the configuration is being changed")
@@ -52,173 +49,4 @@ impl Leader {
         };
         cx.send(from, epoch, Refused { request, refusal });
     }
-
-    /// The configuration that the next claim writes for `wanted`.
-    pub(super) fn reconfigured(
-        &self,
-        cx: &Cx<'_>,
-        membership: &Membership,
-        wanted: &Reconfiguration,
-    ) -> Result<Configuration, Refusal> {
-        let mut new = membership.seats.configuration().clone();
-        let Some(current) = self.state.placement() else { return Ok(new) };
-        let epoch = self.state.epoch.plus(1);
-        new.proxy_count = role_count("proxies", wanted.proxy_count)?.or(new.proxy_count);
-        new.resolver_count = role_count("resolvers", wanted.resolver_count)?.or(new.resolver_count);
-        new.min_replicas = wanted.min_replicas.or(new.min_replicas);
-        if wanted.concerns_placement() {
-            let base = new.change.as_ref().filter(|_| !wanted.cancels);
-            let change = self.plan_change(cx, membership, base, &current, wanted)?;
-            match &mut new.change {
-                _ if change.target == current => {
-                    new.cancel_change(&current, epoch);
-                    new.is_spread = change.is_spread;
-                }
-                Some(running) if running.target == change.target => {
-                    running.is_spread = change.is_spread;
-                    running.allows_single_replica = change.allows_single_replica;
-                }
-                _ => new.begin_change(&current, change, epoch),
-            }
-        } else if wanted.cancels {
-            new.cancel_change(&current, epoch);
-        }
-        if new.min_replicas != membership.seats.configuration().min_replicas {
-            self.judge_minimum(membership, &new, &current)?;
-        }
-        if new != *membership.seats.configuration() {
-            new.file_checksum = Some(self.file_checksum(cx));
-        }
-        Ok(new)
-    }
-
-    /// Checks that a new `min_replicas` fits the replication, and that raising it does not stop writes.
-    fn judge_minimum(
-        &self,
-        membership: &Membership,
-        new: &Configuration,
-        current: &Placement,
-    ) -> Result<(), Refusal> {
-        let minimum = new.min_replicas.unwrap_or(1);
-        let replication =
-            new.change.as_ref().map_or(current, |change| &change.target).replication();
-        if !(1..=replication).contains(&minimum) {
-            let detail =
-                format!("min_replicas ({minimum}) must be from 1 to replication ({replication})");
-            return Err(invalid(detail));
-        }
-        let absent = self.state.generations.last().map_or(&[][..], |last| &last.absent);
-        let mut seats = membership.seats.clone();
-        seats.configure(new.clone());
-        let is_raised = new.min_replicas > membership.seats.configuration().min_replicas;
-        if is_raised && !seats.keeps_minimum(current.replication(), absent.iter().copied()) {
-            let absent = list("log servers", absent.iter().copied());
-            let detail =
-                format!("min_replicas ({minimum}) would stop writes while {absent} are absent");
-            return Err(Refusal::new(Code::NodeNeeded, detail));
-        }
-        Ok(())
-    }
-
-    /// The log server in a slot, or the node that is being added in it.
-    pub(super) fn node_in(&self, slot: SlotId) -> NodeId {
-        let seats = &self.state.membership.seats;
-        let mut placed = self.state.placed().into_iter();
-        placed.find(|node| seats.slot_of(*node) == slot).unwrap_or(NodeId(slot.0))
-    }
-
-    /// The placement that keeps the replicas of a stream on nodes with different labels.
-    pub(super) fn spread(&self, nodes: &[NodeId], replication: u8) -> Placement {
-        let seats = &self.state.membership.seats;
-        let slots = nodes.iter().map(|node| (seats.slot_of(*node), self.domain(*node)));
-        Placement::new(slots, replication)
-    }
-
-    fn plan_change(
-        &self,
-        cx: &Cx<'_>,
-        membership: &Membership,
-        base: Option<&PlacementChange>,
-        current: &Placement,
-        wanted: &Reconfiguration,
-    ) -> Result<PlacementChange, Refusal> {
-        let from = base.map_or(current, |change| &change.target);
-        let nodes = self.log_servers_after(membership, from, wanted)?;
-        let replication = wanted.replication.unwrap_or(from.replication());
-        if !(1..=nodes.len()).contains(&usize::from(replication)) {
-            return Err(invalid(format!(
-                "replication ({replication}) must be from 1 to the log server count ({})",
-                nodes.len()
-            )));
-        }
-        let configuration = membership.seats.configuration();
-        let was_spread = base.map_or(configuration.is_spread, |change| change.is_spread);
-        let is_spread = wanted.spread.unwrap_or(was_spread || cx.knobs.spread_replicas > 0);
-        let spread = self.spread(&nodes, replication);
-        let is_required = wanted.spread.unwrap_or(!from.shared_domains().is_empty());
-        if is_required && !spread.is_valid() {
-            return Err(invalid(format!(
-                "replication ({replication}) exceeds the number of failure domains ({}); add \
-                 nodes with other labels, or pass --spread false",
-                spread.domain_count()
-            )));
-        }
-        let target = if is_spread && spread.is_valid() {
-            spread
-        } else {
-            Placement::new(spread.slot_ids().map(|slot| (slot, None::<()>)), replication)
-        };
-        let allows_single_replica =
-            wanted.allows_single_replica || base.is_some_and(|change| change.allows_single_replica);
-        Ok(PlacementChange { target, is_spread, prepared: Vec::new(), allows_single_replica })
-    }
-
-    fn log_servers_after(
-        &self,
-        membership: &Membership,
-        from: &Placement,
-        wanted: &Reconfiguration,
-    ) -> Result<Vec<NodeId>, Refusal> {
-        let (known, placed) = (self.nodes(), self.state.placed());
-        let mut nodes: Vec<NodeId> = from.slot_ids().map(|slot| self.node_in(slot)).collect();
-        let mut named = wanted.add.iter().chain(&wanted.remove);
-        if let Some(node) = named.find(|node| !known.contains(node) && !placed.contains(node)) {
-            let detail = format!("{node} is not in the cluster configuration and has not joined");
-            return Err(Refusal::new(Code::UnknownNode, detail));
-        }
-        nodes.retain(|node| !wanted.remove.contains(node));
-        for node in &wanted.add {
-            if wanted.remove.contains(node) {
-                return Err(invalid(format!("{node} is both added and removed")));
-            }
-            if nodes.contains(node) {
-                continue;
-            }
-            if membership.is_leaving(*node) {
-                return Err(invalid(format!("{node} is drained or removed")));
-            }
-            if !placed.contains(node) && membership.seats.has_moved(*node) {
-                return Err(invalid(format!(
-                    "{node} took part in a replacement; join its host again with an empty directory"
-                )));
-            }
-            nodes.push(*node);
-        }
-        if nodes.len() > SLOTS_MAX {
-            let detail = format!("{} log servers; the limit is {SLOTS_MAX}", nodes.len());
-            return Err(Refusal::new(Code::LimitExceeded, detail));
-        }
-        Ok(nodes)
-    }
-}
-
-fn role_count(role: &str, count: Option<u8>) -> Result<Option<u8>, Refusal> {
-    match count.filter(|count| !(1..=ROLE_COUNT_MAX).contains(count)) {
-        Some(count) => Err(invalid(format!("{role} ({count}) must be from 1 to {ROLE_COUNT_MAX}"))),
-        None => Ok(count),
-    }
-}
-
-fn invalid(detail: String) -> Refusal {
-    Refusal::new(Code::InvalidConfiguration, detail)
 }

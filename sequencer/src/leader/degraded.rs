@@ -14,9 +14,11 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use common::connectivity::{HUNG_TICKS, LinkState};
-use common::message::{Degraded, DegradedReason, EpochPlan, NodeHeartbeat};
+use common::message::{Degraded, DegradedReason, EpochPlan};
 use common::{Cx, Endpoint, InjectedBug, Mark, NodeId, Note, Time};
 
+use super::cluster::Cluster;
+use super::health::{Health, SLOW_RATIO};
 use super::{Leader, Phase, doubled};
 
 /// The pause before a return grows to eight times its first length.
@@ -24,9 +26,8 @@ const PAUSE_DOUBLINGS_MAX: u32 = 4;
 /// An exclusion no longer lengthens the next one after this time.
 const EXCLUSION_MEMORY: Duration = Duration::from_secs(600);
 const SLOW_TICKS: u64 = 30;
-const SLOW_RATIO: u64 = 5;
 /// A log server is left out for slowness only if every stream keeps this many replicas.
-const REPLICAS_MIN: u8 = 2;
+pub(super) const REPLICAS_MIN: u8 = 2;
 
 /// This leader's records of degraded log servers.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +62,7 @@ impl Leader {
         }
         let defect = match told.reason {
             // When all nodes stall, batches are few, and one node can be the last by chance.
-            DegradedReason::Slow if self.connectivity.is_overloaded() => return,
+            DegradedReason::Slow if self.health.connectivity().is_overloaded() => return,
             DegradedReason::Slow => Defect::DelaysCommits,
             DegradedReason::Full => Defect::Full,
         };
@@ -80,7 +81,8 @@ impl Leader {
         let Some(plan) = self.plan.as_ref().filter(|_| cx.knobs.degraded_after_ms > 0) else {
             return;
         };
-        let slow = plan.placed().into_iter().filter(|node| self.has_slow_disk(cx, plan, *node));
+        let slow =
+            plan.placed().into_iter().filter(|node| self.health.has_slow_disk(cx, plan, *node));
         let since = |node| (node, *self.exclusions.slow_since.get(&node).unwrap_or(&cx.now));
         self.exclusions.slow_since = slow.map(since).collect();
     }
@@ -98,10 +100,12 @@ impl Leader {
             let since = self.exclusions.slow_since.get(&node);
             let stays_slow =
                 since.is_some_and(|at| cx.now.since(*at).as_millis() >= slow_ms.into());
-            if self.has_hung_disk(cx, plan, node) && !cx.has_bug(InjectedBug::HungDiskStays) {
+            if self.exclusions.has_hung_disk(cx, &self.health, plan, node)
+                && !cx.has_bug(InjectedBug::HungDiskStays)
+            {
                 return Some((node, Defect::HungDisk));
             }
-            if self.is_starved(cx, node) && node != cx.me.node {
+            if self.health.is_starved(cx, node) && node != cx.me.node {
                 return Some((node, Defect::Starved));
             }
             (stays_slow && !cx.has_bug(InjectedBug::SlowDiskStays))
@@ -126,44 +130,15 @@ impl Leader {
         let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return false };
         let is_paused = self.exclusions.is_paused(cx.now, node);
         // `is_slow` compares with the fastest disk, so one slow flush of a peer does not let `node` return.
-        let stays_slow = self.exclusions.excluded.contains_key(&node) && self.is_slow(cx, node);
+        let stays_slow =
+            self.exclusions.excluded.contains_key(&node) && self.health.is_slow(cx, node);
         let is_slow = stays_slow
             || self.exclusions.slow_since.contains_key(&node)
-            || self.is_starved(cx, node);
+            || self.health.is_starved(cx, node);
         let has_enough = replica_count(plan, None) >= REPLICAS_MIN;
         let stays_out =
             (is_slow && has_enough) || (is_paused && (has_enough || plan.absent == [node]));
         stays_out && plan.keeps_minimum(None)
-    }
-
-    /// Whether `node` would hold up commits: it lacks CPU time, or its disk is far slower than the fastest.
-    pub(super) fn is_slow(&self, cx: &Cx<'_>, node: NodeId) -> bool {
-        let flush_us = |node: NodeId| self.connectivity.heartbeat(node)?.flush_us;
-        let is_disk_slow = |own| {
-            let fastest = self.connectivity.links().filter_map(|(other, _)| flush_us(other)).min();
-            is_slow_flush(cx, own, fastest.unwrap_or(own))
-        };
-        self.is_starved(cx, node)
-            || (cx.knobs.degraded_after_ms > 0 && flush_us(node).is_some_and(is_disk_slow))
-    }
-
-    /// Whether an epoch may leave out these log servers for being slow.
-    pub(super) fn can_leave_out_all(&self, cx: &Cx<'_>, nodes: &[NodeId]) -> bool {
-        let Some(last) = self.state.generations.last() else { return true };
-        let seats = &self.state.membership.seats;
-        self.keeps_minimum(cx, nodes)
-            && seats.replica_count(last.replication, nodes.iter().copied()) >= REPLICAS_MIN
-    }
-
-    /// Delays the return of log servers that the new epoch leaves out for silence. A node that comes back
-    /// soon may fall silent again, and each such cycle costs two epochs, so the delay grows each time.
-    pub(super) fn pause_silent_log_servers(&mut self, cx: &Cx<'_>) {
-        for node in self.old_log_servers() {
-            let is_paused = self.exclusions.is_paused(cx.now, node);
-            if self.connectivity.link(node) == LinkState::Broken && !is_paused {
-                self.exclusions.pause(cx.now, node, cx.knobs.degraded_after_ms / 20);
-            }
-        }
     }
 
     fn leave_out(&mut self, cx: &mut Cx<'_>, node: NodeId, defect: Defect) {
@@ -182,34 +157,8 @@ impl Leader {
             format!("{node} is {}: its streams continue with one replica fewer", defect.word());
         cx.note(Note::Warning { code: defect.cause(), detail });
         cx.mark(Mark::DegradedLogLeftOut);
-        self.replicas.degraded.insert(node);
+        self.replicas.note_degraded(node);
         self.recover(cx, defect.cause());
-    }
-
-    fn has_hung_disk(&self, cx: &Cx<'_>, plan: &EpochPlan, node: NodeId) -> bool {
-        let count = self.exclusions.excluded.get(&node).map_or(0, |of| of.hung_count);
-        let limit_ms = (HUNG_TICKS * cx.knobs.watch_ms) << count;
-        let measured = self.own_and_median(plan, node, |heartbeat| Some(heartbeat.disk_wait_ms));
-        measured.is_some_and(|(own, median)| own >= limit_ms && own >= SLOW_RATIO * median)
-    }
-
-    fn has_slow_disk(&self, cx: &Cx<'_>, plan: &EpochPlan, node: NodeId) -> bool {
-        let measured = self.own_and_median(plan, node, |heartbeat| heartbeat.flush_us);
-        measured.is_some_and(|(own, median)| is_slow_flush(cx, own, median))
-    }
-
-    /// A measurement of `node`, and the upper median of the other present log servers'.
-    fn own_and_median(
-        &self,
-        plan: &EpochPlan,
-        node: NodeId,
-        measure: impl Fn(&NodeHeartbeat) -> Option<u64>,
-    ) -> Option<(u64, u64)> {
-        let of = |node: NodeId| measure(self.connectivity.heartbeat(node)?);
-        let others = plan.log_servers.iter().filter(|server| server.node != node);
-        let mut others: Vec<u64> = others.filter_map(|server| of(server.node)).collect();
-        others.sort_unstable();
-        of(node).zip(others.get(others.len() / 2).copied())
     }
 }
 
@@ -223,6 +172,29 @@ impl Exclusions {
         exclusion.count = (exclusion.count + 1).min(PAUSE_DOUBLINGS_MAX);
         exclusion.until = now.plus(doubled(first_ms, exclusion.count));
         exclusion
+    }
+
+    /// Delays the return of log servers that the new epoch leaves out for silence. A node that comes back
+    /// soon may fall silent again, and each such cycle costs two epochs, so the delay grows each time.
+    pub(super) fn pause_silent_log_servers(
+        &mut self,
+        cx: &Cx<'_>,
+        cluster: &Cluster,
+        health: &Health,
+    ) {
+        for node in cluster.old_log_servers() {
+            let is_paused = self.is_paused(cx.now, node);
+            if health.connectivity().link(node) == LinkState::Broken && !is_paused {
+                self.pause(cx.now, node, cx.knobs.degraded_after_ms / 20);
+            }
+        }
+    }
+
+    fn has_hung_disk(&self, cx: &Cx<'_>, health: &Health, plan: &EpochPlan, node: NodeId) -> bool {
+        let count = self.excluded.get(&node).map_or(0, |of| of.hung_count);
+        let limit_ms = (HUNG_TICKS * cx.knobs.watch_ms) << count;
+        let measured = health.own_and_median(plan, node, |heartbeat| Some(heartbeat.disk_wait_ms));
+        measured.is_some_and(|(own, median)| own >= limit_ms && own >= SLOW_RATIO * median)
     }
 }
 
@@ -244,10 +216,6 @@ impl Defect {
             Self::Starved => "starved of CPU time",
         }
     }
-}
-
-fn is_slow_flush(cx: &Cx<'_>, own_us: u64, usual_us: u64) -> bool {
-    own_us >= cx.knobs.slow_flush_ms.saturating_mul(1000) && own_us >= SLOW_RATIO * usual_us
 }
 
 fn can_leave_out(plan: &EpochPlan, node: NodeId, defect: Defect) -> bool {

@@ -3,7 +3,7 @@
 //! | the candidate | decision |
 //! |---|---|
 //! | hears a leader, or is linked to a node that does | follow |
-//! | is linked to a better candidate: by [`Fitness`], more log servers, or a lower id | let that one try first |
+//! | is linked to a better candidate: by `Fitness`, more log servers, or a lower id | let that one try first |
 //! | reaches too few log servers for a recovery (I9) or for `min_replicas` (I20) | wait |
 //! | is cut off from a larger side, which could continue | give that side time to claim |
 //! | otherwise | claim |
@@ -14,10 +14,11 @@
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use common::connectivity::LinkState;
 use common::message::HandOver;
-use common::{Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Role, Time};
+use common::{Cx, Epoch, InjectedBug, Knobs, Mark, NodeId, Peer, Role, Time};
 
+use super::cluster::Cluster;
+use super::health::Health;
 use super::lock::any_incarnation;
 use super::{BEAT, Leader, Phase, list};
 
@@ -25,24 +26,36 @@ use super::{BEAT, Leader, Phase, list};
 const DEFER_SILENCES: u32 = 2;
 /// The same for the larger side of a partition, which may need longer.
 const MINORITY_SILENCES: u32 = 10;
-/// The register counts as unreachable after this many times `finding_ms`, or after `REGISTER_RESPONSES` times
-/// its last response time if that is longer.
-const REGISTER_FINDINGS: u32 = 2;
-const REGISTER_RESPONSES: u32 = 4;
+/// The follower's timeout doubles at most this many times.
+const DEAF_DOUBLINGS_MAX: u32 = 5;
+/// The initial `takeovers_without_beat`. It doubles the timeout of a candidate that has just started, which
+/// may not be linked to the leader yet.
+const DEAF_AT_START: u32 = 2;
+/// A drained candidate lets this many follower timeouts pass. Then it leads, because no other candidate has.
+const YIELDS_MAX: u32 = 4;
 
-/// This candidate's state while no leader is established.
+/// Who leads, as far as this candidate knows, and its own attempt to lead.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Election {
+    /// Whether this node has claimed the newest epoch that it knows of, and has not stepped down. Always
+    /// false if it is the only candidate.
+    is_leading: bool,
+    /// The newest epoch that another leader is known to have claimed.
+    heard: Epoch,
+    /// The sender of the last beat.
+    heard_from: Option<Peer>,
+    /// When the last beat came.
+    beat_at: Time,
+    /// How often in a row this node has let other candidates lead because it is leaving.
+    yields: u32,
+    /// Takeovers since this node last heard a leader. Starts at [`DEAF_AT_START`].
+    takeovers_without_beat: u32,
     /// When the current attempt at a recovery began.
-    pub(super) since: Time,
+    since: Time,
     /// A leader that has asked this candidate to take over, and its epoch.
-    pub(super) handed_over: Option<(NodeId, Epoch)>,
+    handed_over: Option<(NodeId, Epoch)>,
     /// Why the last decision was to wait.
-    pub(super) wait: Option<Wait>,
-    /// When the oldest register request without a response was sent. This is kept across elections, because a
-    /// leader that is heard intermittently may end each election before the register times out.
-    register_asked_at: Option<Time>,
-    register_took: Duration,
+    wait: Option<Wait>,
 }
 
 /// The outcome of an election for this candidate.
@@ -62,50 +75,16 @@ pub(super) enum Wait {
     LargerSide,
 }
 
-/// How well the reachable log servers suffice for an epoch. Greater is better.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Coverage {
-    pub(super) is_enough: bool,
-    missing_count: Reverse<usize>,
-}
-
-/// How fast a candidate's epochs could commit. Greater is better.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Fitness {
-    has_enough_replicas: bool,
-    has_cpu: bool,
-    can_avoid_slow_replicas: bool,
-}
-
 impl Leader {
     pub(super) fn decide(&self, cx: &Cx<'_>) -> Decision {
         // An operator's change is written by a claim, so claim even if the recovery cannot complete.
-        if !self.connectivity.is_known() || !self.changes.is_empty() {
+        if !self.health.connectivity().is_known() || !self.changes.is_empty() {
             return Decision::Claim;
         }
         if self.other_leader(cx).is_some() {
             return Decision::Follow;
         }
-        let (me, waited) = (cx.me.node, cx.now.since(self.election.since));
-        let silence = self.scaled(cx.knobs.leader_silence_ms);
-        // A candidate that was asked to take over defers only to a third, better connected candidate.
-        let may_defer = |to: &NodeId| {
-            let passes_on =
-                |(from, _)| from != *to && self.coverage_of(cx, *to) > self.coverage_of(cx, me);
-            self.election.handed_over.is_none_or(passes_on) && waited < DEFER_SILENCES * silence
-        };
-        let preferred = self.best_candidate(cx, |node| self.can_lead(node));
-        if let Some(candidate) = preferred.filter(may_defer) {
-            return Decision::Wait(Wait::Candidate(candidate));
-        }
-        if !self.coverage_of(cx, me).is_enough {
-            let missing = self.uncovered(|node| self.connectivity.can_use(me, node));
-            return Decision::Wait(Wait::LogServers(missing));
-        }
-        if waited < self.minority_rank(cx) * MINORITY_SILENCES * silence {
-            return Decision::Wait(Wait::LargerSide);
-        }
-        Decision::Claim
+        self.election.decide(cx, &self.cluster, &self.health)
     }
 
     /// Claims nothing for now, and stops leading so that another candidate can.
@@ -115,8 +94,7 @@ impl Leader {
             Wait::LogServers(_) => cx.mark(Mark::ClaimWithheld),
             Wait::LargerSide => {}
         }
-        self.is_leading = false;
-        self.election.wait = Some(wait);
+        self.election.begin_wait(wait);
         cx.disarm(BEAT);
         self.enter(cx, Phase::Waiting);
     }
@@ -131,7 +109,7 @@ impl Leader {
     }
 
     pub(super) fn ask_to_take_over(&self, cx: &mut Cx<'_>, candidate: NodeId) {
-        if self.is_leading {
+        if self.election.is_leading() {
             cx.mark(Mark::BetterCandidate);
         }
         cx.send(any_incarnation(candidate, Role::Leader), self.known_epoch(), HandOver {});
@@ -139,125 +117,33 @@ impl Leader {
 
     /// The epoch of a leader that this node or a linked one hears, unless that leader is outdated.
     pub(super) fn other_leader(&self, cx: &Cx<'_>) -> Option<Epoch> {
-        let leaders = self.connectivity.leaders();
+        let leaders = self.health.connectivity().leaders();
         let current = leaders.filter(|leader| {
             leader.1 >= self.known_epoch()
                 && leader.1 != self.epoch
                 && self.election.handed_over != Some(*leader)
         });
-        let is_deaf = cx.has_bug(InjectedBug::DeposeUnasked) || !self.has_rivals();
+        let is_deaf = cx.has_bug(InjectedBug::DeposeUnasked) || !self.cluster.has_rivals();
         current.map(|(_, epoch)| epoch).max().filter(|_| !is_deaf)
-    }
-
-    /// A linked candidate that should lead instead of this node. On a tie, the current leader stays.
-    pub(super) fn best_candidate(
-        &self,
-        cx: &Cx<'_>,
-        is_eligible: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let me = cx.me.node;
-        let rank = |node: NodeId| {
-            let coverage = self.coverage_of(cx, node);
-            let is_trusted = !(self.is_leading && self.connectivity.is_late(node));
-            (
-                self.fitness_of(cx, node),
-                is_trusted,
-                coverage,
-                node == me && self.is_leading,
-                Reverse(node),
-            )
-        };
-        let rivals = self.linked_rivals(me).filter(|node| is_eligible(*node));
-        let best = rivals.max_by_key(|node| rank(*node))?;
-        let is_better = rank(best) > rank(me) && self.coverage_of(cx, best).is_enough;
-        (is_better && !cx.has_bug(InjectedBug::LinksIgnored)).then_some(best)
     }
 
     /// Called when this candidate declines a `HandOver`. Forwards it to a candidate that is faster than
     /// `leader` and that `leader` cannot reach.
     pub(super) fn forward_hand_over(&self, cx: &mut Cx<'_>, leader: NodeId) {
-        let is_hidden = |node: &NodeId| !self.connectivity.are_linked(leader, *node);
-        let rivals = self.linked_rivals(cx.me.node).filter(|node| self.can_lead(*node));
-        let best = rivals.filter(is_hidden).max_by_key(|node| self.speed_of(cx, *node));
-        if let Some(best) = best.filter(|best| self.speed_of(cx, *best) > self.speed_of(cx, leader))
-        {
+        let is_hidden = |node: &NodeId| !self.health.connectivity().are_linked(leader, *node);
+        let rivals = self
+            .health
+            .linked_rivals(&self.cluster, cx.me.node)
+            .filter(|node| self.health.can_lead(*node));
+        let best = rivals
+            .filter(is_hidden)
+            .max_by_key(|node| self.health.speed_of(cx, &self.cluster, *node));
+        if let Some(best) = best.filter(|best| {
+            self.health.speed_of(cx, &self.cluster, *best)
+                > self.health.speed_of(cx, &self.cluster, leader)
+        }) {
             self.ask_to_take_over(cx, best);
         }
-    }
-
-    /// Ranks a candidate by speed without needing the register, of which a follower has at most an old value.
-    pub(super) fn speed_of(&self, cx: &Cx<'_>, candidate: NodeId) -> impl Ord + use<> {
-        (!self.is_starved(cx, candidate), Reverse(self.slow_or_uncovered(cx, candidate).len()))
-    }
-
-    pub(super) fn fitness_of(&self, cx: &Cx<'_>, candidate: NodeId) -> Fitness {
-        Fitness {
-            has_enough_replicas: self.coverage_of(cx, candidate).is_enough,
-            has_cpu: !self.is_starved(cx, candidate),
-            can_avoid_slow_replicas: self
-                .can_leave_out_all(cx, &self.slow_or_uncovered(cx, candidate)),
-        }
-    }
-
-    fn slow_or_uncovered(&self, cx: &Cx<'_>, candidate: NodeId) -> Vec<NodeId> {
-        self.uncovered(|node| self.connectivity.can_use(candidate, node) && !self.is_slow(cx, node))
-    }
-
-    fn linked_rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        self.rivals(me).filter(|node| {
-            self.connectivity.link(*node) == LinkState::Up
-                && !self.state.membership.is_leaving(*node)
-        })
-    }
-
-    pub(super) fn can_lead(&self, node: NodeId) -> bool {
-        self.connectivity.heartbeat(node).is_some_and(|heartbeat| heartbeat.can_lead)
-    }
-
-    pub(super) fn coverage_of(&self, cx: &Cx<'_>, candidate: NodeId) -> Coverage {
-        self.coverage(cx, |node| self.connectivity.can_use(candidate, node))
-    }
-
-    pub(super) fn coverage(&self, cx: &Cx<'_>, is_usable: impl Fn(NodeId) -> bool) -> Coverage {
-        let missing = self.uncovered(&is_usable);
-        let mut members = self.old_log_servers();
-        members.retain(|node| !is_usable(*node));
-        let is_enough = match self.state.generations.last() {
-            Some(_) => self.can_do_without(cx, &members) && self.keeps_minimum(cx, &missing),
-            None => missing.is_empty(),
-        };
-        Coverage { is_enough, missing_count: Reverse(missing.len()) }
-    }
-
-    /// The log servers that are unusable and have no usable replacement node.
-    pub(super) fn uncovered(&self, is_usable: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let mut nodes = self.state.placed();
-        if nodes.is_empty() {
-            nodes.clone_from(&self.topology.log_servers);
-        }
-        let seats = &self.state.membership.seats;
-        nodes.retain(|node| !is_usable(*node) && !seats.replacement(*node).is_some_and(&is_usable));
-        nodes
-    }
-
-    /// Scales the time that this candidate leaves to the other side of a partition. It is 0 unless the
-    /// unreachable nodes may be a larger side: with more log servers, or as many and more nodes. Those nodes
-    /// may also be partitioned among themselves, so the rank grows as this side shrinks.
-    fn minority_rank(&self, cx: &Cx<'_>) -> u32 {
-        let is_cut_off = |node: NodeId| self.connectivity.link(node) == LinkState::Broken;
-        let mut nodes = self.nodes();
-        nodes.retain(|node| !self.state.membership.removed.contains(node));
-        let size = |is_on_side: &dyn Fn(NodeId) -> bool| {
-            let node_count = nodes.iter().filter(|node| is_on_side(**node)).count();
-            (self.uncovered(|_| false).len() - self.uncovered(is_on_side).len(), node_count)
-        };
-        let (here, there) =
-            (size(&|node| !self.connectivity.link(node).is_down()), size(&is_cut_off));
-        let is_smaller = here < there
-            && self.rivals(cx.me.node).any(is_cut_off)
-            && self.coverage(cx, is_cut_off).is_enough
-            && !cx.has_bug(InjectedBug::MinorityClaims);
-        if is_smaller { (there.0 - here.0).div_ceil(2).max(1) as u32 } else { 0 }
     }
 
     /// The epoch that this node leads, unless another candidate should try instead.
@@ -265,51 +151,194 @@ impl Leader {
     pub fn led_epoch(&self, now: Time, knobs: &Knobs) -> Option<Epoch> {
         // A catch-up can take long, and no other leader could shorten it.
         let is_progressing = matches!(self.phase, Phase::Serving) || self.catch_up_plan().is_some();
-        let patience = self.scaled(knobs.recovery_patience_ms);
-        let is_stuck = !is_progressing && now.since(self.recovering_since) > patience;
+        let patience = self.health.scaled(knobs.recovery_patience_ms);
+        let is_stuck = !is_progressing && now.since(self.timeouts.recovering_since()) > patience;
         // The only candidate never sets `is_leading`, but other nodes must still learn that it leads.
         let leads_alone =
-            !self.has_rivals() && self.epoch > Epoch::ZERO && self.election.wait.is_none();
-        let leads = self.is_leading || leads_alone;
+            !self.cluster.has_rivals() && self.epoch > Epoch::ZERO && self.election.wait.is_none();
+        let leads = self.election.is_leading() || leads_alone;
         (leads && !is_stuck && self.has_register(now, knobs)).then_some(self.epoch)
     }
 
     /// Whether the register has responded in time, as far as this candidate has used it.
     #[must_use]
     pub fn has_register(&self, now: Time, knobs: &Knobs) -> bool {
-        let election = &self.election;
-        let patience = (REGISTER_FINDINGS * self.scaled(knobs.finding_ms))
-            .max(REGISTER_RESPONSES * election.register_took);
-        election.register_asked_at.is_none_or(|at| now.since(at) <= patience)
+        self.register.is_reachable(now, self.health.scaled(knobs.finding_ms))
     }
 
     /// `min_replicas` and the log servers that are missing, while this candidate waits for lack of them.
     #[must_use]
     pub fn replica_shortage(&self) -> Option<(u8, Vec<NodeId>)> {
-        let minimum = self.state.membership.seats.configuration().min_replicas?;
+        let minimum = self.cluster.membership().seats.configuration().min_replicas?;
         let Some(Wait::LogServers(missing)) = &self.election.wait else { return None };
         Some((minimum, missing.clone()))
     }
 }
 
 impl Election {
-    pub(super) fn note_register_request(&mut self, now: Time) {
-        self.register_asked_at.get_or_insert(now);
+    pub(super) fn new() -> Self {
+        Self { takeovers_without_beat: DEAF_AT_START, ..Self::default() }
     }
 
-    pub(super) fn note_register_response(&mut self, now: Time, asked_at: Time) {
-        (self.register_asked_at, self.register_took) = (None, now.since(asked_at));
+    /// Records that another candidate has claimed `epoch`.
+    pub(super) fn hear_of(&mut self, epoch: Epoch) {
+        self.heard = self.heard.max(epoch);
     }
 
-    /// Records a register response that arrived after its election had ended.
-    pub(super) const fn note_late_register_response(&mut self) {
-        self.register_asked_at = None;
+    /// Records that the leader of `epoch` is alive.
+    pub(super) fn hear_leader(&mut self, epoch: Epoch) {
+        self.hear_of(epoch);
+        self.yields = 0;
+        self.takeovers_without_beat = 0;
     }
 
-    /// Resets the election when this candidate becomes a follower. Keeps the register's timing.
-    pub(super) fn end(&mut self) {
-        let Self { register_asked_at, register_took, .. } = *self;
-        *self = Self { register_asked_at, register_took, ..Self::default() };
+    pub(super) const fn set_handed_over(&mut self, leader: Option<(NodeId, Epoch)>) {
+        self.handed_over = leader;
+    }
+
+    pub(super) fn is_handed_over_by(&self, leader: NodeId, epoch: Epoch) -> bool {
+        self.handed_over == Some((leader, epoch))
+    }
+
+    pub(super) const fn is_leading(&self) -> bool {
+        self.is_leading
+    }
+
+    pub(super) const fn heard(&self) -> Epoch {
+        self.heard
+    }
+
+    pub(super) const fn heard_from(&self) -> Option<Peer> {
+        self.heard_from
+    }
+
+    pub(super) const fn beat_at(&self) -> Time {
+        self.beat_at
+    }
+
+    pub(super) const fn begin_attempt(&mut self, now: Time) {
+        self.since = now;
+    }
+
+    pub(super) fn hear_beat(&mut self, now: Time, leader: Peer, epoch: Epoch) {
+        self.hear_leader(epoch);
+        self.beat_at = now;
+        self.heard_from = Some(leader);
+    }
+
+    /// Ends the attempt, because this candidate becomes a follower.
+    pub(super) fn step_down(&mut self, now: Time) {
+        self.is_leading = false;
+        self.beat_at = now;
+        self.since = Time::ZERO;
+        self.handed_over = None;
+        self.wait = None;
+    }
+
+    pub(super) const fn note_takeover(&mut self) {
+        self.takeovers_without_beat = self.takeovers_without_beat.saturating_add(1);
+    }
+
+    fn begin_wait(&mut self, wait: Wait) {
+        self.is_leading = false;
+        self.wait = Some(wait);
+    }
+
+    pub(super) const fn end_wait(&mut self) -> Option<Wait> {
+        self.wait.take()
+    }
+
+    /// Records a successful claim. Returns whether this candidate must begin to send beats.
+    pub(super) const fn win(&mut self, cluster: &Cluster) -> bool {
+        self.yields = 0;
+        self.handed_over = None;
+        cluster.has_rivals() && !core::mem::replace(&mut self.is_leading, true)
+    }
+
+    pub(super) fn waiting_for(&self) -> String {
+        self.wait.iter().map(Wait::describe).collect()
+    }
+
+    /// The decision while no other leader is known.
+    pub(super) fn decide(&self, cx: &Cx<'_>, cluster: &Cluster, health: &Health) -> Decision {
+        let (me, waited) = (cx.me.node, cx.now.since(self.since));
+        let silence = health.scaled(cx.knobs.leader_silence_ms);
+        // A candidate that was asked to take over defers only to a third, better connected candidate.
+        let may_defer = |to: &NodeId| {
+            let passes_on = |(from, _)| {
+                from != *to
+                    && health.coverage_of(cx, cluster, *to) > health.coverage_of(cx, cluster, me)
+            };
+            self.handed_over.is_none_or(passes_on) && waited < DEFER_SILENCES * silence
+        };
+        let preferred = self.best_candidate(cx, cluster, health, |node| health.can_lead(node));
+        if let Some(candidate) = preferred.filter(may_defer) {
+            return Decision::Wait(Wait::Candidate(candidate));
+        }
+        if !health.coverage_of(cx, cluster, me).is_enough {
+            let missing = cluster.uncovered(|node| health.connectivity().can_use(me, node));
+            return Decision::Wait(Wait::LogServers(missing));
+        }
+        if waited < health.minority_rank(cx, cluster) * MINORITY_SILENCES * silence {
+            return Decision::Wait(Wait::LargerSide);
+        }
+        Decision::Claim
+    }
+
+    /// A linked candidate that should lead instead of this node. On a tie, the current leader stays.
+    pub(super) fn best_candidate(
+        &self,
+        cx: &Cx<'_>,
+        cluster: &Cluster,
+        health: &Health,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let me = cx.me.node;
+        let rank = |node: NodeId| {
+            let coverage = health.coverage_of(cx, cluster, node);
+            let is_trusted = !(self.is_leading && health.connectivity().is_late(node));
+            (
+                health.fitness_of(cx, cluster, node),
+                is_trusted,
+                coverage,
+                node == me && self.is_leading,
+                Reverse(node),
+            )
+        };
+        let rivals = health.linked_rivals(cluster, me).filter(|node| is_eligible(*node));
+        let best = rivals.max_by_key(|node| rank(*node))?;
+        let is_better = rank(best) > rank(me) && health.coverage_of(cx, cluster, best).is_enough;
+        (is_better && !cx.has_bug(InjectedBug::LinksIgnored)).then_some(best)
+    }
+
+    /// Whether this node should let other candidates lead because it is leaving. A removed node never leads.
+    /// A drained node that already leads continues, since it could otherwise never write its decisions.
+    pub(super) fn should_yield(&mut self, cluster: &Cluster, me: NodeId) -> bool {
+        let membership = cluster.membership();
+        if !cluster.has_rivals() || !membership.is_leaving(me) {
+            return false;
+        }
+        self.yields += u32::from(!self.is_leading);
+        let may_wait = !self.is_leading && self.yields <= YIELDS_MAX;
+        membership.removed.contains(&me) || may_wait
+    }
+
+    /// How long a follower waits for a beat before it takes over. Jitter keeps two followers from trying at
+    /// once. A candidate that takes over repeatedly without hearing a leader may be cut off from a live
+    /// leader. The two would keep deposing each other, so the timeout doubles each time.
+    pub(super) fn patience(&self, cx: &mut Cx<'_>) -> Duration {
+        let doublings = self.takeovers_without_beat.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
+        let silence_us = (cx.knobs.leader_silence_ms * 1000) << doublings;
+        Duration::from_micros(silence_us + cx.rng.below(silence_us / 2 + 1))
+    }
+
+    pub(super) fn check(&self, epoch: Epoch) {
+        assert!(
+            !self.is_leading || epoch >= self.heard,
+            "{} is led here and {} elsewhere",
+            epoch,
+            self.heard
+        );
     }
 }
 

@@ -23,85 +23,51 @@ use super::lock::any_incarnation;
 use super::replicas::Replicas;
 use super::{BEAT, Leader, Phase};
 
-/// The follower's timeout doubles at most this many times.
-const DEAF_DOUBLINGS_MAX: u32 = 5;
-/// The initial `takeovers_without_beat`. It doubles the timeout of a candidate that has just started, which
-/// may not be linked to the leader yet.
-pub(super) const DEAF_AT_START: u32 = 2;
-
 impl Leader {
-    /// Whether another node could lead.
-    pub(super) const fn has_rivals(&self) -> bool {
-        self.topology.candidates.len() > 1
-    }
-
-    pub(super) fn rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        self.topology.candidates.iter().copied().filter(move |node| *node != me)
-    }
-
     /// Called when another leader has written the register. Follows it, or starts over if this node is the
     /// only candidate.
     pub(super) fn give_way(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
-        if self.has_rivals() { self.follow(cx, cause) } else { self.recover(cx, cause) }
+        if self.cluster.has_rivals() { self.follow(cx, cause) } else { self.recover(cx, cause) }
     }
 
     pub(super) fn follow(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
-        assert!(self.has_rivals(), "who is alone follows nobody");
-        if self.is_leading {
+        assert!(self.cluster.has_rivals(), "who is alone follows nobody");
+        if self.election.is_leading() {
             cx.mark(Mark::LeaderGaveWay);
         }
         self.last_cause = cause;
-        (self.is_leading, self.plan) = (false, None);
+        self.plan = None;
         // Invalidates the pending register request, whose response could otherwise shorten the timeout.
-        self.register_request += 1;
-        self.incarnations.clear();
+        self.register.abandon_request();
+        self.liveness.step_down();
         self.changes.clear();
-        self.heard_at.clear();
-        self.doubted.clear();
-        self.gone.clear();
-        self.overdue.clear();
         self.healing = Healing::default();
-        self.shunned.clear();
         self.replicas = Replicas::default();
-        self.late_count = 0;
-        self.beat_at = cx.now;
-        self.election.end();
+        self.timeouts.reset_late_count();
+        self.election.step_down(cx.now);
         cx.disarm(BEAT);
         self.enter(cx, Phase::Following);
-    }
-
-    /// How long a follower waits for a beat before it takes over. Jitter keeps two followers from trying at
-    /// once. A candidate that takes over repeatedly without hearing a leader may be cut off from a live
-    /// leader. The two would keep deposing each other, so the timeout doubles each time.
-    pub(super) fn patience(&self, cx: &mut Cx<'_>) -> Duration {
-        let doublings = self.takeovers_without_beat.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
-        let silence_us = (cx.knobs.leader_silence_ms * 1000) << doublings;
-        Duration::from_micros(silence_us + cx.rng.below(silence_us / 2 + 1))
     }
 
     /// The newest epoch that this node knows to be claimed. A higher one in the register reveals another
     /// leader.
     pub(super) fn known_epoch(&self) -> Epoch {
-        self.epoch.max(self.heard)
+        self.epoch.max(self.election.heard())
     }
 
     pub(super) fn handle_beat(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
-        if epoch < self.known_epoch() || (self.is_leading && epoch == self.epoch) {
+        if epoch < self.known_epoch() || (self.election.is_leading() && epoch == self.epoch) {
             return;
         }
         // A leader that has sent `HandOver` keeps leading until the claim, so its beats are expected.
-        let is_taken_over = self.election.handed_over == Some((from.node, epoch));
+        let is_taken_over = self.election.is_handed_over_by(from.node, epoch);
         if is_taken_over && self.has_register(cx.now, cx.knobs) {
             return;
         }
         if is_taken_over {
             self.forward_hand_over(cx, from.node);
         }
-        self.beat_at = cx.now;
-        self.heard = epoch;
-        self.yields = 0;
-        self.takeovers_without_beat = 0;
-        self.heard_from = Some(from.peer());
+        self.election.hear_beat(cx.now, from.peer(), epoch);
         match self.phase {
             // `follow` abandons a claim that is in flight. That claim's epoch is skipped.
             Phase::Idle => {}
@@ -116,21 +82,23 @@ impl Leader {
             cx.mark(Mark::LeaderHeardByOthers);
             return self.arm_retry(cx);
         }
-        self.takeovers_without_beat = self.takeovers_without_beat.saturating_add(1);
-        let leader = self.heard_from.map(|leader| leader.node);
-        let is_gone = |node: &NodeId| *node != cx.me.node && !self.is_monitored(*node);
-        self.gone.extend(leader.filter(is_gone));
+        self.election.note_takeover();
+        let leader = self.election.heard_from().map(|leader| leader.node);
+        let is_gone = |node: &NodeId| *node != cx.me.node && !self.health.is_monitored(*node);
+        self.liveness.note_gone(leader.filter(is_gone));
         self.recover(cx, "leader_silent");
     }
 
     /// Takes over as soon as the last linked node has stopped hearing the leader.
     pub(super) fn observe_as_follower(&mut self, cx: &mut Cx<'_>, had_leader: bool) {
         if let Some(epoch) = self.other_leader(cx) {
-            (self.heard, self.yields, self.takeovers_without_beat) = (epoch, 0, 0);
+            self.election.hear_leader(epoch);
             return;
         }
-        let link = self.heard_from.map(|leader| self.connectivity.link(leader.node));
-        let is_silent = cx.now.since(self.beat_at).as_millis() >= cx.knobs.leader_silence_ms.into();
+        let link =
+            self.election.heard_from().map(|leader| self.health.connectivity().link(leader.node));
+        let is_silent =
+            cx.now.since(self.election.beat_at()).as_millis() >= cx.knobs.leader_silence_ms.into();
         let may_lead = !cx.has_bug(InjectedBug::NobodyFollows);
         if had_leader && (is_silent || link == Some(LinkState::Dead)) && may_lead {
             self.take_over(cx);
@@ -143,37 +111,35 @@ impl Leader {
         if !matches!(self.phase, Phase::Following) || epoch < self.known_epoch() {
             return;
         }
-        self.heard = epoch;
+        self.election.hear_of(epoch);
         // A sender that hears the leader of this epoch asks on that leader's behalf.
-        let heard = self.connectivity.heartbeat(from.node).and_then(|heartbeat| heartbeat.leader);
+        let heard =
+            self.health.connectivity().heartbeat(from.node).and_then(|heartbeat| heartbeat.leader);
         let serving = heard.filter(|(_, led)| *led == epoch).map(|(leader, _)| leader);
         // The leader assumes that disks without measurements are fast. This candidate may know better.
-        if let Some(leader) = serving.filter(|leader| self.is_slower_than(cx, *leader)) {
+        if let Some(leader) =
+            serving.filter(|leader| self.health.is_slower_than(cx, &self.cluster, *leader))
+        {
             return self.forward_hand_over(cx, leader);
         }
-        self.election.handed_over = Some((serving.unwrap_or(from.node), epoch));
+        self.election.set_handed_over(Some((serving.unwrap_or(from.node), epoch)));
         if self.other_leader(cx).is_some() || cx.has_bug(InjectedBug::NobodyFollows) {
-            self.election.handed_over = None;
+            self.election.set_handed_over(None);
             return;
         }
-        if !self.is_monitored(from.node) {
-            self.gone.insert(from.node);
+        if !self.health.is_monitored(from.node) {
+            self.liveness.note_gone([from.node]);
         }
         cx.mark(Mark::LeaderHandedOver);
         self.recover(cx, "handed_over");
     }
 
-    fn is_slower_than(&self, cx: &Cx<'_>, leader: NodeId) -> bool {
-        self.connectivity.link(leader) == LinkState::Up
-            && self.speed_of(cx, cx.me.node) < self.speed_of(cx, leader)
-    }
-
     /// Asks another live candidate to lead, if this node leads a serving epoch. Called before a graceful
     /// shutdown.
     pub fn hand_over(&mut self, cx: &mut Cx<'_>) {
-        let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
-        let can_lead = |node: &NodeId| stays(node) && self.incarnations.contains_key(node);
-        let replacement = self.rivals(cx.me.node).find(can_lead);
+        let stays = |node: &NodeId| !self.cluster.membership().is_leaving(*node);
+        let can_lead = |node: &NodeId| stays(node) && self.liveness.is_live(*node);
+        let replacement = self.cluster.rivals(cx.me.node).find(can_lead);
         if let Some(replacement) = replacement.filter(|_| matches!(self.phase, Phase::Serving)) {
             cx.send(any_incarnation(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "handed_over");
@@ -181,11 +147,11 @@ impl Leader {
     }
 
     pub(super) fn handle_beat_timer(&mut self, cx: &mut Cx<'_>) {
-        if !self.is_leading {
+        if !self.election.is_leading() {
             return;
         }
         if self.led_epoch(cx.now, cx.knobs).is_some() {
-            for node in self.rivals(cx.me.node) {
+            for node in self.cluster.rivals(cx.me.node) {
                 cx.send(any_incarnation(node, Role::Leader), self.epoch, Beat {});
             }
         }

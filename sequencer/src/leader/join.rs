@@ -12,34 +12,14 @@
 //! candidates come from the cluster configuration.
 
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
-use common::membership::{MEMBERS_PAST_MAX, Membership};
-use common::message::{ClusterView, Join, Joined, Members, Refused};
-use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal};
+use common::membership::MEMBERS_PAST_MAX;
+use common::message::{Join, Joined, Refused};
+use common::{Code, Cx, Endpoint, Epoch, Refusal};
 
 use super::members::{Change, Judgement};
 use super::{Leader, Phase};
 
 impl Leader {
-    /// All configured and joined nodes, sorted and without duplicates.
-    pub(super) fn nodes(&self) -> Vec<NodeId> {
-        let joined = self.state.membership.joined.nodes().iter().map(|joined| joined.node);
-        let mut nodes = self.topology.nodes();
-        nodes.extend(joined);
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes
-    }
-
-    /// The failure domain of a node, if it has one.
-    pub(super) fn domain(&self, node: NodeId) -> Option<&str> {
-        let defined = self.topology.domains.get(&node).map(String::as_str);
-        let joined = || {
-            let joined = self.state.membership.joined.of_node(node)?;
-            Some(joined.card.label.as_str()).filter(|label| !label.is_empty())
-        };
-        defined.or_else(joined)
-    }
-
     pub(super) fn handle_join(
         &mut self,
         cx: &mut Cx<'_>,
@@ -51,7 +31,7 @@ impl Leader {
         let refusal = match self.judge_card(cx, &card) {
             Judgement::Decided => {
                 // `state` comes from the register, so the join is already durable.
-                let joined = self.state.membership.joined.of_disk(card.disk);
+                let joined = self.cluster.membership().joined.of_disk(card.disk);
                 let node = joined.expect("what is decided is in the register").node;
                 return cx.send(from, epoch, Joined { request, node });
             }
@@ -67,12 +47,12 @@ impl Leader {
     }
 
     fn judge_card(&self, cx: &Cx<'_>, card: &NodeCard) -> Judgement {
-        let membership = &self.state.membership;
+        let membership = self.cluster.membership();
         // A known node may have a new address, and the recovery may be waiting for that very node. Its
         // request is therefore also accepted while the leader waits for nodes.
         let is_known = membership.joined.of_disk(card.disk).is_some();
         let is_missed = match self.phase {
-            Phase::Finding { .. } => self.is_late(cx),
+            Phase::Finding { .. } => self.timeouts.is_late(cx, &self.health),
             _ => matches!(self.phase, Phase::Waiting),
         };
         if let Some(no) = self.refuse_unless_serving().filter(|_| !(is_known && is_missed)) {
@@ -92,50 +72,13 @@ impl Leader {
                     "the limit of {MEMBERS_PAST_MAX} drained, removed or replaced nodes is reached"
                 ),
             ),
-            None if membership.joined.is_full() || self.last_number() >= NODE_ID_MAX => {
+            None if membership.joined.is_full() || self.cluster.last_number() >= NODE_ID_MAX => {
                 let detail = format!(
                     "the limit of {JOINED_MAX} joined nodes or of id {NODE_ID_MAX} is reached"
                 );
                 Judgement::No(Code::LimitExceeded, detail)
             }
             _ => Judgement::New,
-        }
-    }
-
-    fn last_number(&self) -> u64 {
-        self.nodes().last().map_or(0, |node| node.0)
-    }
-
-    /// Adds or updates a card in the membership for the next claim, unless there is no room for it.
-    pub(super) fn take_in(&self, membership: &mut Membership, card: &NodeCard) {
-        let known = membership.joined.of_disk(card.disk);
-        let has_room = known.is_some() || !membership.joined.is_full();
-        let is_news = known.is_none_or(|known| known.card != *card);
-        if has_room && is_news {
-            let others = [self.nodes(), self.state.placed()].concat();
-            membership.join(card.clone(), &others);
-        }
-    }
-
-    /// Called after the claim. The recovery does not wait for new nodes, because no node is connected to them
-    /// yet.
-    pub(super) fn expect_joined(&mut self, cx: &mut Cx<'_>, changes: &[Change]) {
-        for change in changes {
-            let Change::Join(card) = change else { continue };
-            let joined = self.state.membership.joined.of_disk(card.disk);
-            if let Some(joined) = joined.filter(|joined| !self.heard_at.contains_key(&joined.node))
-            {
-                cx.mark(Mark::NodeJoined);
-                self.gone.insert(joined.node);
-            }
-        }
-    }
-
-    /// Sends the list of joined nodes to a node whose response shows that its list is outdated.
-    pub(super) fn tell_members(&self, cx: &mut Cx<'_>, to: Endpoint, view: &ClusterView) {
-        let joined = &self.state.membership.joined;
-        if view.joined_changes < joined.changes {
-            cx.send(to, self.epoch, Members { joined: joined.clone() });
         }
     }
 }

@@ -7,9 +7,9 @@
 use core::time::Duration;
 
 use common::connectivity::{Connectivity, LinkState};
-use common::message::EpochPlan;
 use common::{Cx, InjectedBug, Mark, NodeId, Time};
 
+use super::health::{Health, coverage};
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
@@ -31,7 +31,7 @@ impl Leader {
     /// Takes the failure detector's view; called each `watch_ms` and when the view changes.
     pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: Connectivity) {
         let had_leader = self.other_leader(cx).is_some();
-        self.connectivity = connectivity;
+        self.health = Health::new(connectivity);
         let other_leader = self.other_leader(cx);
         match self.phase {
             Phase::Idle => {}
@@ -42,7 +42,9 @@ impl Leader {
             Phase::Waiting => self.reconsider(cx),
             // A starved leader's timeouts have grown. If it cannot reach the register, the other candidates
             // would wait long for it to notice.
-            Phase::Reading { .. } if self.is_leading && self.is_starved(cx, cx.me.node) => {
+            Phase::Reading { .. }
+                if self.election.is_leading() && self.health.is_starved(cx, cx.me.node) =>
+            {
                 self.offer_to_better_candidate(cx);
             }
             Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {}
@@ -56,32 +58,14 @@ impl Leader {
         }
     }
 
-    /// A configured time, lengthened while nodes are slow.
-    pub(super) fn scaled(&self, ms: u64) -> Duration {
-        Duration::from_millis(ms).saturating_mul(self.connectivity.timeout_factor())
-    }
-
-    /// Whether the failure detector monitors `node`. If not, the leader relies on its own polls.
-    pub(super) fn is_monitored(&self, node: NodeId) -> bool {
-        self.connectivity.link(node) != LinkState::Unmonitored
-    }
-
-    pub(super) fn is_starved(&self, cx: &Cx<'_>, node: NodeId) -> bool {
-        cx.knobs.degraded_after_ms > 0
-            && self.connectivity.is_starved(node)
-            && !cx.has_bug(InjectedBug::StarvedNodeStays)
-    }
-
-    /// Whether a role on `node` could talk to all of `others`.
-    pub(super) fn is_linked_to_all(&self, cx: &Cx<'_>, node: NodeId, others: &[NodeId]) -> bool {
-        cx.has_bug(InjectedBug::LinksIgnored)
-            || others.iter().all(|other| self.connectivity.are_linked(node, *other))
-    }
-
     fn observe_before_plan(&mut self, cx: &mut Cx<'_>) {
         // Only links count here. A disk that seems hung may only be slow, and each new attempt would give it
         // another lock to write.
-        if !self.coverage(cx, |node| self.connectivity.are_linked(cx.me.node, node)).is_enough {
+        if !coverage(cx, &self.cluster, |node| {
+            self.health.connectivity().are_linked(cx.me.node, node)
+        })
+        .is_enough
+        {
             return self.recover(cx, "node_silent");
         }
         if self.catch_up_plan().is_some() {
@@ -97,11 +81,11 @@ impl Leader {
             return;
         };
         let links: Vec<_> =
-            all_roles(plan).iter().map(|of| self.connectivity.link(of.node)).collect();
+            all_roles(plan).iter().map(|of| self.health.connectivity().link(of.node)).collect();
         let cause = if links.iter().any(|link| link.is_down()) {
             Some("node_silent")
         } else {
-            self.has_broken_link(cx, plan).then_some("link_broken")
+            self.health.has_broken_link(cx, plan).then_some("link_broken")
         };
         let Some(cause) = cause else {
             self.links.broken_since = None;
@@ -110,8 +94,8 @@ impl Leader {
         let since = *self.links.broken_since.get_or_insert(cx.now);
         let settle_ms = SETTLE_TICKS * cx.knobs.watch_ms;
         // A stalled node needs time to report that it hears its peers again.
-        let settle = match self.connectivity.is_overloaded() {
-            true => self.scaled(2 * settle_ms),
+        let settle = match self.health.connectivity().is_overloaded() {
+            true => self.health.scaled(2 * settle_ms),
             false => Duration::from_millis(settle_ms),
         };
         if cx.now.since(since) >= settle || links.contains(&LinkState::Dead) {
@@ -122,18 +106,9 @@ impl Leader {
         }
     }
 
-    fn has_broken_link(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
-        let nodes: Vec<NodeId> = all_roles(plan).iter().map(|role| role.node).collect();
-        let resolvers = plan.resolvers.iter().map(|share| share.resolver);
-        let needed: Vec<NodeId> =
-            resolvers.chain(plan.log_servers.iter().copied()).map(|role| role.node).collect();
-        !self.is_linked_to_all(cx, plan.leader.node, &nodes)
-            || plan.proxies.iter().any(|proxy| !self.is_linked_to_all(cx, proxy.node, &needed))
-    }
-
     fn observe_working_plan(&mut self, cx: &mut Cx<'_>) {
         if let Phase::Announcing { nodes } = &self.phase
-            && nodes.silent().all(|node| self.connectivity.link(node).is_down())
+            && nodes.silent().all(|node| self.health.connectivity().link(node).is_down())
         {
             self.begin_to_watch(cx);
         }
@@ -148,13 +123,18 @@ impl Leader {
     /// candidate that cannot reach the register costs nothing.
     fn offer_to_better_candidate(&mut self, cx: &mut Cx<'_>) {
         // A candidate that could not reach the register finds out only by trying whether it now can.
-        let able = self.best_candidate(cx, |node| self.can_lead(node));
-        let Some(best) = able.or_else(|| self.best_candidate(cx, |_| true)) else {
+        let able = self
+            .election
+            .best_candidate(cx, &self.cluster, &self.health, |node| self.health.can_lead(node));
+        let Some(best) = able
+            .or_else(|| self.election.best_candidate(cx, &self.cluster, &self.health, |_| true))
+        else {
             self.links.better = None;
             return;
         };
         // Better fitness needs no delay: starvation and slow disks are reported only after they have lasted.
-        let is_urgent = self.fitness_of(cx, best) > self.fitness_of(cx, cx.me.node);
+        let is_urgent = self.health.fitness_of(cx, &self.cluster, best)
+            > self.health.fitness_of(cx, &self.cluster, cx.me.node);
         let now = cx.now;
         let due = |count| now.plus(doubled(BETTER_SILENCES * cx.knobs.leader_silence_ms, count));
         self.links.better = Some(match self.links.better.filter(|(node, ..)| *node == best) {

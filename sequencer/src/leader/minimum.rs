@@ -16,20 +16,14 @@ use std::collections::BTreeMap;
 use common::connectivity::LinkState;
 use common::membership::Membership;
 use common::message::EpochPlan;
-use common::{Cx, FENCE_JUMP_VERSIONS, InjectedBug, Mark, NodeId, Peer};
+use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer};
 
+use super::cluster::Cluster;
+use super::health::Health;
 use super::recovery_version::Start;
 use super::{Leader, Phase};
 
 impl Leader {
-    /// Whether every stream keeps `min_replicas` replicas without these log servers.
-    pub(super) fn keeps_minimum(&self, cx: &Cx<'_>, missing: &[NodeId]) -> bool {
-        let seats = &self.state.membership.seats;
-        let Some(last) = self.state.generations.last() else { return true };
-        seats.keeps_minimum(last.replication, missing.iter().copied())
-            || cx.has_bug(InjectedBug::MinimumIgnored)
-    }
-
     /// Whether the locked log servers, together with those that are `ready` to return, satisfy
     /// `min_replicas`.
     pub(super) fn has_minimum_with(&self, cx: &Cx<'_>, ready: &BTreeMap<NodeId, Peer>) -> bool {
@@ -37,16 +31,16 @@ impl Leader {
         let is_usable = |node: NodeId| {
             locks.answered().any(|(locked, _)| locked == node) || ready.contains_key(&node)
         };
-        self.keeps_minimum(cx, &self.uncovered(is_usable))
+        self.cluster.keeps_minimum(cx, &self.cluster.uncovered(is_usable))
     }
 
     /// Makes the absent log servers copy the versions that `sources` know to be committed.
     pub(super) fn wait_for_replicas(&mut self, cx: &mut Cx<'_>, sources: Vec<NodeId>) {
         // A log server that catches up under an epoch cannot return in it.
         self.returns.take_ready();
-        let last = self.state.generations.last().expect("a generation is locked");
+        let last = self.cluster.generations().last().expect("a generation is locked");
         let has_replacement =
-            |node: &NodeId| self.state.membership.seats.replacement(*node).is_some();
+            |node: &NodeId| self.cluster.membership().seats.replacement(*node).is_some();
         if last.absent.is_empty() && !last.log_servers.iter().any(has_replacement) {
             return;
         }
@@ -58,7 +52,7 @@ impl Leader {
             lagging: Vec::new(),
         };
         let plan = EpochPlan { epoch: last.epoch, ..self.plan_epoch(cx, &start, Vec::new()) };
-        if self.replicas.catch_up_plan.replace(plan).is_none() {
+        if self.replicas.wait_under(plan) {
             cx.mark(Mark::CatchUpInRecovery);
             self.ask_to_catch_up(cx);
         }
@@ -68,26 +62,8 @@ impl Leader {
     pub(super) const fn catch_up_plan(&self) -> Option<&EpochPlan> {
         match self.phase {
             Phase::Serving => self.plan.as_ref(),
-            Phase::Locking { .. } => self.replicas.catch_up_plan.as_ref(),
+            Phase::Locking { .. } => self.replicas.catch_up_plan(),
             _ => None,
-        }
-    }
-
-    /// Records the cluster file's `min_replicas` if the register has none. Earlier releases could not read
-    /// the register afterwards, so this waits until no node can be running one.
-    pub(super) fn adopt_minimum(&self, cx: &Cx<'_>, membership: &mut Membership) {
-        // An unreachable node may run an earlier release, unless the cluster is new.
-        let is_new = self.state.generations.is_empty();
-        let may_be_old = |(node, link)| match link {
-            LinkState::Up => false,
-            LinkState::Unmonitored => true,
-            _ => !is_new && !membership.removed.contains(&node),
-        };
-        let has_old_node = self.connectivity.links().any(may_be_old);
-        let mut configuration = membership.seats.configuration().clone();
-        if configuration.min_replicas.is_none() && !has_old_node {
-            configuration.min_replicas = file_minimum(cx);
-            membership.seats.configure(configuration);
         }
     }
 }
@@ -95,4 +71,27 @@ impl Leader {
 /// `min_replicas` of the cluster file.
 pub(super) fn file_minimum(cx: &Cx<'_>) -> Option<u8> {
     u8::try_from(cx.knobs.min_replicas).ok().filter(|minimum| *minimum > 0)
+}
+
+/// Records the cluster file's `min_replicas` if the register has none. Earlier releases could not read
+/// the register afterwards, so this waits until no node can be running one.
+pub(super) fn adopt_minimum(
+    cx: &Cx<'_>,
+    cluster: &Cluster,
+    health: &Health,
+    membership: &mut Membership,
+) {
+    // An unreachable node may run an earlier release, unless the cluster is new.
+    let is_new = cluster.generations().is_empty();
+    let may_be_old = |(node, link)| match link {
+        LinkState::Up => false,
+        LinkState::Unmonitored => true,
+        _ => !is_new && !membership.removed.contains(&node),
+    };
+    let has_old_node = health.connectivity().links().any(may_be_old);
+    let mut configuration = membership.seats.configuration().clone();
+    if configuration.min_replicas.is_none() && !has_old_node {
+        configuration.min_replicas = file_minimum(cx);
+        membership.seats.configure(configuration);
+    }
 }

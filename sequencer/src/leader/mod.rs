@@ -32,6 +32,19 @@
 //! | Serving | node | Serve | every live node, only after the register holds the generation (I10) |
 //! | Refused | any | | usually a newer epoch exists: follow its leader, or start over if no other node can lead |
 //!
+//! # Parts
+//! [`Leader`] holds the phase, the epoch and the plan, and makes every transition. Its parts never do.
+//!
+//! | part | state |
+//! |---|---|
+//! | `Cluster` | the cluster file, and the register's value |
+//! | `RegisterClient` | the register's revision, and the request in flight |
+//! | `Health`, `Liveness` | the nodes, by their heartbeats and by the leader's polls |
+//! | `Election` | who leads |
+//! | `Timeouts` | how long a phase waits |
+//! | `Replicas`, `Returns`, `Exclusions` | the log servers that the next epoch leaves out or takes back |
+//! | `Rebalance`, `Moves`, `Healing` | a change of placement |
+//!
 //! # Invariants
 //! - I9: RV covers every acknowledged version while fewer than `replication` log servers are absent, silent
 //!   or damaged: see `recovery_version` and `replicas`. A silent or damaged log server is *absent* from the
@@ -41,14 +54,17 @@
 //! - I10: `Serve` is sent only after the compare-and-set of Publishing is known to have succeeded.
 
 mod absent;
+mod cluster;
 mod configure;
 mod degraded;
 mod election;
 mod follow;
 mod heal;
+mod health;
 mod history;
 mod join;
 mod links;
+mod liveness;
 mod lock;
 mod members;
 mod minimum;
@@ -58,29 +74,37 @@ mod rebalance;
 mod recovery_version;
 mod recruit;
 mod register;
+mod register_client;
 mod replicas;
 mod settings;
+mod timeouts;
 mod watch;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use absent::Returns;
-use common::connectivity::Connectivity;
 use common::membership::Membership;
 use common::message::{EpochPlan, Locked};
-use common::register::{RegisterState, Revision};
+use common::register::RegisterState;
 use common::{
-    Backoff, Code, Cx, Endpoint, Epoch, Event, Gather, InjectedBug, Mark, Message, NodeId, Note,
-    Peer, RequestId, Time, Timer,
+    Code, Cx, Endpoint, Epoch, Event, Gather, InjectedBug, Mark, Message, NodeId, Note, RequestId,
+    Time, Timer,
 };
+
+use absent::Returns;
+use cluster::Cluster;
+use election::Election;
+use health::Health;
 use history::History;
-pub use history::Recovery;
-use lock::Distance;
+use liveness::Liveness;
 use members::Change;
-pub use moves::MoveProgress;
-use register::Published;
+use register_client::RegisterClient;
 use replicas::Replicas;
+use settings::Warnings;
+use timeouts::Timeouts;
+
+pub use history::Recovery;
+pub use moves::MoveProgress;
 pub use settings::ChangeStatus;
 
 /// The configured nodes and their roles.
@@ -185,6 +209,27 @@ impl Phase {
             Self::Serving => "serving",
         }
     }
+
+    /// Whether the phase waits for the nodes of the plan.
+    const fn waits_for_plan(&self) -> bool {
+        matches!(self, Self::Recruiting { .. } | Self::Proving | Self::Announcing { .. })
+    }
+
+    const fn is_before_recruiting(&self) -> bool {
+        matches!(self, Self::Finding { .. } | Self::Locking { .. })
+    }
+
+    const fn is_past_finding(&self) -> bool {
+        !matches!(
+            self,
+            Self::Idle
+                | Self::Following
+                | Self::Waiting
+                | Self::Reading { .. }
+                | Self::Claiming { .. }
+                | Self::Finding { .. }
+        )
+    }
 }
 
 /// Retries the current phase, or polls the nodes while the epoch serves.
@@ -197,76 +242,30 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The leader's state machine. Every candidate runs one.
 #[derive(Clone, Debug)]
 pub struct Leader {
-    topology: Topology,
+    cluster: Cluster,
     phase: Phase,
-    since: Time,
-    /// When the present recovery began.
-    recovering_since: Time,
+    timeouts: Timeouts,
     /// The epoch that this leader has claimed; ZERO before the first claim.
     epoch: Epoch,
-    /// Whether this node has claimed the newest epoch that it knows of, and has not stepped down. Always
-    /// false if it is the only candidate.
-    is_leading: bool,
-    /// The newest epoch that another leader is known to have claimed.
-    heard: Epoch,
-    /// The sender of the last beat.
-    heard_from: Option<Peer>,
-    /// Nodes that the next recovery does not wait for, for example because they were silent or are stopping.
-    gone: BTreeSet<NodeId>,
-    /// The register as last read or written.
-    state: RegisterState,
-    revision: Revision,
-    register_request: u64,
-    backoff: Backoff,
-    /// The number of consecutive register requests that have timed out.
-    register_patience: u32,
-    /// How often in a row an indeterminate write was written again.
-    rewrite_count: u32,
-    published: Published,
+    register: RegisterClient,
     replicas: Replicas,
-    /// The backoff for resending the phase's requests. It starts short, as a peer may only be opening its
-    /// log.
-    pacing: Backoff,
-    /// The current incarnation of each live node, from Finding on.
-    incarnations: BTreeMap<NodeId, Peer>,
-    distance: Distance,
+    liveness: Liveness,
     plan: Option<EpochPlan>,
     /// The id of the leader's requests to proxies and nodes.
     request: RequestId,
-    /// For each node, the ticks since its last response to a poll.
-    silent_ticks: BTreeMap<NodeId, u32>,
-    /// The number of consecutive attempts in which a phase timed out.
-    late_count: u32,
     returns: Returns,
     rebalance: rebalance::Rebalance,
     moves: moves::Moves,
     healing: heal::Healing,
     exclusions: degraded::Exclusions,
-    /// Settings that were not in force when the last epoch began to serve.
-    warnings: Vec<String>,
-    has_warned_of_minimum: bool,
+    warnings: Warnings,
     /// Decisions that the next claim writes.
     changes: Vec<Change>,
-    /// When each node last responded, since this node began to lead.
-    heard_at: BTreeMap<NodeId, Time>,
-    /// Nodes whose proxy has reported `Stalled`. Proxies are placed elsewhere if possible.
-    shunned: BTreeSet<NodeId>,
-    /// Absent log servers that had been silent for more than `replace_after_ms` at the last tick.
-    overdue: BTreeSet<NodeId>,
-    /// How often in a row this node has let other candidates lead because it is leaving.
-    yields: u32,
-    /// Takeovers since this node last heard a leader. Starts at [`follow::DEAF_AT_START`].
-    takeovers_without_beat: u32,
-    /// Nodes without heartbeats whose connection broke, and that have not responded since.
-    doubted: BTreeSet<NodeId>,
     last_cause: &'static str,
     history: History,
-    /// The failure detector's latest view.
-    connectivity: Connectivity,
-    election: election::Election,
+    health: Health,
+    election: Election,
     links: links::Links,
-    /// When the last beat came.
-    beat_at: Time,
 }
 
 /// The leader's part of `status`.
@@ -296,52 +295,28 @@ impl Leader {
     /// Creates an idle leader for this topology.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
-        assert!(!topology.log_servers.is_empty(), "a log needs a log server");
         Self {
-            topology,
+            cluster: Cluster::new(topology),
             phase: Phase::Idle,
-            since: Time::ZERO,
-            recovering_since: Time::ZERO,
+            timeouts: Timeouts::default(),
             epoch: Epoch::ZERO,
-            is_leading: false,
-            heard: Epoch::ZERO,
-            heard_from: None,
-            gone: BTreeSet::new(),
-            state: RegisterState::empty(),
-            revision: Revision(0),
-            register_request: 0,
-            backoff: Backoff::default(),
-            register_patience: 0,
-            rewrite_count: 0,
-            published: Published::default(),
+            register: RegisterClient::default(),
             replicas: Replicas::default(),
-            pacing: Backoff::default(),
-            incarnations: BTreeMap::new(),
+            liveness: Liveness::default(),
             plan: None,
             request: RequestId::ZERO,
-            silent_ticks: BTreeMap::new(),
-            late_count: 0,
-            distance: Distance::default(),
             returns: Returns::default(),
             rebalance: rebalance::Rebalance::default(),
             moves: moves::Moves::default(),
             healing: heal::Healing::default(),
             exclusions: degraded::Exclusions::default(),
-            warnings: Vec::new(),
-            has_warned_of_minimum: false,
+            warnings: Warnings::default(),
             changes: Vec::new(),
-            heard_at: BTreeMap::new(),
-            shunned: BTreeSet::new(),
-            overdue: BTreeSet::new(),
-            yields: 0,
-            takeovers_without_beat: follow::DEAF_AT_START,
-            doubted: BTreeSet::new(),
             last_cause: "start",
             history: History::default(),
-            connectivity: Connectivity::default(),
-            election: election::Election::default(),
+            health: Health::default(),
+            election: Election::new(),
             links: links::Links::default(),
-            beat_at: Time::ZERO,
         }
     }
 
@@ -371,7 +346,7 @@ impl Leader {
         match message {
             Message::ClusterView(view) => {
                 if epoch == self.epoch {
-                    self.distance.hear(cx, from.node);
+                    self.timeouts.hear(cx, from.node);
                 }
                 self.handle_sign_of_life(cx, from, &view);
             }
@@ -402,7 +377,7 @@ impl Leader {
     /// Otherwise `wrong_epoch` and `locked` show that a newer leader exists.
     fn handle_refused(&mut self, cx: &mut Cx<'_>, from: Endpoint, code: Code) {
         if code == Code::NotHere && self.is_returning(from) {
-            self.replicas.failed_to_copy.insert(from.node);
+            self.replicas.note_failed_copy(from.node);
             return self.recover(cx, "return_refused");
         }
         if code == Code::NodeNeeded {
@@ -410,11 +385,11 @@ impl Leader {
         }
         let has_asked = matches!(self.phase, Phase::Locking { .. } | Phase::Recruiting { .. });
         if code == Code::RegisterBehind && has_asked {
-            self.published.learn(self.last_generation().plus(1));
+            self.register.learn_published(self.cluster.last_generation().plus(1));
             return self.recover(cx, "newer_generation");
         }
         let is_fenced = matches!(code, Code::WrongEpoch | Code::Locked);
-        if is_fenced && self.is_past_finding() && self.incarnations.contains_key(&from.node) {
+        if is_fenced && self.phase.is_past_finding() && self.liveness.is_live(from.node) {
             self.give_way(cx, "fenced");
         }
     }
@@ -422,7 +397,7 @@ impl Leader {
     /// Starts a recovery because of `cause`, or restarts the running one.
     fn recover(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
         if matches!(self.phase, Phase::Idle | Phase::Following | Phase::Serving) {
-            self.recovering_since = cx.now;
+            self.timeouts.begin_recovery(cx.now);
             self.history.begin(cx.now, cause);
         } else {
             self.history.start_over();
@@ -430,7 +405,7 @@ impl Leader {
         }
         self.note_failed_return_if_unwritten(cx);
         self.last_cause = cause;
-        self.election.since = cx.now;
+        self.election.begin_attempt(cx.now);
         self.links = links::Links::default();
         self.returns.take_ready();
         self.rebalance.forget_epoch();
@@ -441,11 +416,10 @@ impl Leader {
 
     fn enter(&mut self, cx: &mut Cx<'_>, phase: Phase) {
         self.phase = phase;
-        self.since = cx.now;
+        self.timeouts.begin_phase(cx.now);
         cx.note(Note::Phase { epoch: self.epoch, name: self.phase.name() });
         let serves = matches!(self.phase, Phase::Serving);
         self.history.enter(cx.now, self.epoch, self.phase.name(), serves);
-        self.pacing.reset();
         self.arm_retry(cx);
     }
 
@@ -456,25 +430,27 @@ impl Leader {
         let longest_ms = cx.knobs.recovery_retry_ms;
         let wait = match self.phase {
             Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {
-                let patience = doubled(longest_ms, self.register_patience);
-                self.register_patience += 1;
-                patience
+                self.register.next_timeout(longest_ms)
             }
-            Phase::Following => self.patience(cx),
-            Phase::Serving if self.doubted.is_empty() => Duration::from_millis(cx.knobs.watch_ms),
-            Phase::Serving => self.pacing.next(cx.knobs.watch_ms, cx.rng),
+            Phase::Following => self.election.patience(cx),
+            Phase::Serving if self.liveness.doubted().is_empty() => {
+                Duration::from_millis(cx.knobs.watch_ms)
+            }
+            Phase::Serving => self.timeouts.next_pause(cx, cx.knobs.watch_ms),
             Phase::Waiting => Duration::from_millis(longest_ms),
             _ if self.catch_up_plan().is_some() => Duration::from_millis(cx.knobs.watch_ms),
             // Wakes no later than the time from which the phase may continue without the silent nodes.
-            Phase::Finding { .. } | Phase::Locking { .. } if !self.is_late(cx) => {
-                let rest = self.late_at(cx).since(cx.now);
-                self.pacing.next(longest_ms, cx.rng).min(rest)
+            Phase::Finding { .. } | Phase::Locking { .. }
+                if !self.timeouts.is_late(cx, &self.health) =>
+            {
+                let rest = self.timeouts.late_at(cx, &self.health).since(cx.now);
+                self.timeouts.next_pause(cx, longest_ms).min(rest)
             }
             // Nodes that the phase does not wait for are still polled as often as while the epoch serves.
-            _ if self.waits_for_plan() => {
-                self.pacing.next(longest_ms.min(cx.knobs.watch_ms), cx.rng)
+            _ if self.phase.waits_for_plan() => {
+                self.timeouts.next_pause(cx, longest_ms.min(cx.knobs.watch_ms))
             }
-            _ => self.pacing.next(longest_ms, cx.rng),
+            _ => self.timeouts.next_pause(cx, longest_ms),
         };
         cx.arm_after(RETRY, wait);
     }
@@ -514,7 +490,7 @@ impl Leader {
             Phase::Announcing { .. } => self.ask_to_serve(cx),
             Phase::Serving => self.watch(cx),
         }
-        if self.is_past_finding() && !matches!(self.phase, Phase::Serving) {
+        if self.phase.is_past_finding() && !matches!(self.phase, Phase::Serving) {
             self.poll_nodes(cx);
             self.start_over_when_late(cx);
         }
@@ -534,19 +510,19 @@ impl Leader {
     pub fn status(&self) -> LeaderStatus {
         let waiting_for = match &self.phase {
             Phase::Idle | Phase::Serving => String::new(),
-            Phase::Following => match self.heard_from {
-                Some(leader) => format!("the leader of {}, {leader:?}", self.heard),
+            Phase::Following => match self.election.heard_from() {
+                Some(leader) => format!("the leader of {}, {leader:?}", self.election.heard()),
                 None => "a leader".to_owned(),
             },
             Phase::Reading { .. } | Phase::Claiming { .. } | Phase::Publishing { .. } => {
                 "the register".to_owned()
             }
-            Phase::Waiting => self.election.wait.iter().map(election::Wait::describe).collect(),
+            Phase::Waiting => self.election.waiting_for(),
             Phase::Locking { .. } if self.catch_up_plan().is_some() => {
                 "absent log servers to catch up, because of min_replicas".to_owned()
             }
             Phase::Finding { incarnations } => list("nodes", incarnations.silent()),
-            Phase::Locking { locks } => list("log servers", self.not_locked(locks)),
+            Phase::Locking { locks } => list("log servers", self.cluster.not_locked(locks)),
             Phase::Recruiting { roles } => {
                 format!("roles {:?}", roles.silent().collect::<Vec<_>>())
             }
@@ -555,13 +531,13 @@ impl Leader {
         };
         LeaderStatus {
             phase: self.phase(),
-            since: self.since,
+            since: self.timeouts.since(),
             epoch: self.epoch,
             waiting_for,
             cause: self.last_cause,
-            generations: self.state.generations.len(),
+            generations: self.cluster.generations().len(),
             recoveries: self.history.recoveries(),
-            membership: self.state.membership.clone(),
+            membership: self.cluster.membership().clone(),
             seats_waiting: self.seats_waiting(),
         }
     }
@@ -569,17 +545,14 @@ impl Leader {
     /// Asserts the leader's invariants.
     pub fn check(&self) {
         self.history.check();
+        self.election.check(self.epoch);
+        self.liveness.check();
+        self.register.check();
         assert!(
-            !self.is_leading || self.epoch >= self.heard,
-            "{} is led here and {} elsewhere",
-            self.epoch,
-            self.heard
-        );
-        assert!(
-            self.epoch <= self.state.epoch || matches!(self.phase, Phase::Reading { .. }),
+            self.epoch <= self.cluster.state().epoch || matches!(self.phase, Phase::Reading { .. }),
             "{} was claimed but the register stands at {}",
             self.epoch,
-            self.state.epoch
+            self.cluster.state().epoch
         );
         if let Some(plan) = &self.plan {
             assert_eq!(plan.epoch, self.epoch, "the plan is for the claimed epoch");
@@ -593,7 +566,7 @@ impl Leader {
             self.phase.name()
         );
         if matches!(self.phase, Phase::Serving | Phase::Announcing { .. }) {
-            let live = self.state.generations.last().map(|generation| generation.epoch);
+            let live = self.cluster.generations().last().map(|generation| generation.epoch);
             assert_eq!(live, Some(self.epoch), "I10: the register holds what serves");
         }
     }

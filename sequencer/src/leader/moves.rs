@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use common::membership::SlotId;
 use common::message::{MovePoll, MoveReport};
 use common::placement::Placement;
-use common::{Cx, Endpoint, NodeId, Role, Time};
+use common::{Cx, Endpoint, Epoch, NodeId, Role, Time};
 
+use super::cluster::Cluster;
 use super::lock::any_incarnation;
 use super::{Leader, Phase, list};
 
@@ -54,25 +55,81 @@ impl Moves {
             .checked_div(u128::from(before - bytes_left));
         self.seconds_left = ms.and_then(|ms| u64::try_from(ms.div_ceil(1000)).ok());
     }
-}
 
-impl Leader {
     /// Polls the log servers and the nodes that are being added. Only a change in progress is copied.
-    pub(super) fn poll_moves(&mut self, cx: &mut Cx<'_>, target: &Placement) {
-        if self.moves.target.as_ref() != Some(target) {
-            self.moves = Moves { target: Some(target.clone()), ..Moves::default() };
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Cx<'_>,
+        cluster: &Cluster,
+        epoch: Epoch,
+        target: &Placement,
+    ) {
+        if self.target.as_ref() != Some(target) {
+            *self = Self { target: Some(target.clone()), ..Self::default() };
         }
-        if let Some(progress) = self.move_progress() {
-            self.moves.estimate(cx.now, progress.bytes_left);
+        if let Some(progress) = self.progress(cluster) {
+            self.estimate(cx.now, progress.bytes_left);
         }
-        let is_started = self.change().is_some() && self.unreported().next().is_none();
-        let added = self.change().map(|change| self.being_added(change)).unwrap_or_default();
-        for node in self.old_log_servers().into_iter().chain(added) {
-            let poll = MovePoll::new(target.clone(), is_started && self.missing_room(node) == 0);
-            cx.send(any_incarnation(node, Role::LogServer), self.epoch, poll);
+        let is_started = cluster.change().is_some() && self.unreported(cluster).next().is_none();
+        let added = cluster.change().map(|change| cluster.being_added(change)).unwrap_or_default();
+        for node in cluster.old_log_servers().into_iter().chain(added) {
+            let poll =
+                MovePoll::new(target.clone(), is_started && self.missing_room(cluster, node) == 0);
+            cx.send(any_incarnation(node, Role::LogServer), epoch, poll);
         }
     }
 
+    /// The progress of the change in the register, once all log servers have reported.
+    pub(super) fn progress(&self, cluster: &Cluster) -> Option<MoveProgress> {
+        let target = &cluster.change()?.target;
+        if self.target.as_ref() != Some(target) || self.unreported(cluster).next().is_some() {
+            return None;
+        }
+        Some(MoveProgress {
+            bytes_total: target.slot_ids().map(|slot| self.incoming_bytes(slot)).sum(),
+            bytes_left: target
+                .slot_ids()
+                .map(|slot| self.bytes_left(cluster, cluster.node_in(slot)))
+                .sum(),
+            seconds_left: self.seconds_left,
+        })
+    }
+
+    /// Why the log servers cannot copy their streams of the polled target, if they cannot.
+    pub(super) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
+        if self.unreported(cluster).next().is_some() {
+            let nodes = list("log servers", self.unreported(cluster));
+            return Some(format!(
+                "waiting for {nodes} to report their sizes; upgrade any that run 0.2.0"
+            ));
+        }
+        self.room_obstacle(cluster)
+    }
+
+    /// Describes a log server that has reported too little room for the polled target.
+    pub(super) fn room_obstacle(&self, cluster: &Cluster) -> Option<String> {
+        let mut missing =
+            cluster.old_log_servers().into_iter().map(|of| (of, self.missing_room(cluster, of)));
+        let (node, bytes) = missing.find(|(_, bytes)| *bytes > 0)?;
+        Some(format!("{node} needs {} more of disk space for its new streams", megabytes(bytes)))
+    }
+
+    fn unreported(&self, cluster: &Cluster) -> impl Iterator<Item = NodeId> {
+        cluster.old_log_servers().into_iter().filter(|node| !self.reports.contains_key(node))
+    }
+
+    fn bytes_left(&self, cluster: &Cluster, node: NodeId) -> u64 {
+        let incoming = self.incoming_bytes(cluster.membership().seats.slot_of(node));
+        incoming.saturating_sub(self.reports.get(&node).map_or(0, |of| of.received_bytes))
+    }
+
+    fn missing_room(&self, cluster: &Cluster, node: NodeId) -> u64 {
+        let room = self.reports.get(&node).map_or(u64::MAX, |report| report.room_bytes);
+        self.bytes_left(cluster, node).saturating_sub(room)
+    }
+}
+
+impl Leader {
     pub(super) fn handle_move_report(&mut self, from: Endpoint, report: MoveReport) {
         let is_polled =
             self.moves.target.as_ref().map(Placement::fingerprint) == Some(report.target);
@@ -80,55 +137,10 @@ impl Leader {
             return;
         }
         // A node that is being added reports this in `CaughtUp`.
-        if !self.is_being_added(from.node) {
+        if !self.cluster.is_being_added(from.node) {
             self.rebalance.set_near(from.peer(), report.is_near);
         }
         self.moves.reports.insert(from.node, report);
-    }
-
-    /// The progress of the change in the register, once all log servers have reported.
-    pub(super) fn move_progress(&self) -> Option<MoveProgress> {
-        let target = &self.change()?.target;
-        if self.moves.target.as_ref() != Some(target) || self.unreported().next().is_some() {
-            return None;
-        }
-        Some(MoveProgress {
-            bytes_total: target.slot_ids().map(|slot| self.moves.incoming_bytes(slot)).sum(),
-            bytes_left: target.slot_ids().map(|slot| self.bytes_left(self.node_in(slot))).sum(),
-            seconds_left: self.moves.seconds_left,
-        })
-    }
-
-    /// Why the log servers cannot copy their streams of the polled target, if they cannot.
-    pub(super) fn move_obstacle(&self) -> Option<String> {
-        if self.unreported().next().is_some() {
-            let nodes = list("log servers", self.unreported());
-            return Some(format!(
-                "waiting for {nodes} to report their sizes; upgrade any that run 0.2.0"
-            ));
-        }
-        self.room_obstacle()
-    }
-
-    /// Describes a log server that has reported too little room for the polled target.
-    pub(super) fn room_obstacle(&self) -> Option<String> {
-        let mut missing = self.old_log_servers().into_iter().map(|of| (of, self.missing_room(of)));
-        let (node, bytes) = missing.find(|(_, bytes)| *bytes > 0)?;
-        Some(format!("{node} needs {} more of disk space for its new streams", megabytes(bytes)))
-    }
-
-    fn unreported(&self) -> impl Iterator<Item = NodeId> {
-        self.old_log_servers().into_iter().filter(|node| !self.moves.reports.contains_key(node))
-    }
-
-    fn bytes_left(&self, node: NodeId) -> u64 {
-        let incoming = self.moves.incoming_bytes(self.state.membership.seats.slot_of(node));
-        incoming.saturating_sub(self.moves.reports.get(&node).map_or(0, |of| of.received_bytes))
-    }
-
-    fn missing_room(&self, node: NodeId) -> u64 {
-        let room = self.moves.reports.get(&node).map_or(u64::MAX, |report| report.room_bytes);
-        self.bytes_left(node).saturating_sub(room)
     }
 }
 

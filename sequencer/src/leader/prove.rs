@@ -49,7 +49,7 @@ impl Leader {
 
     /// Called once the generation is in the register. Only now may clients learn of it (I10).
     pub(super) fn announce(&mut self, cx: &mut Cx<'_>) {
-        let nodes: Vec<_> = self.incarnations.keys().copied().collect();
+        let nodes: Vec<_> = self.liveness.incarnations().keys().copied().collect();
         let count = nodes.len();
         self.enter(cx, Phase::Announcing { nodes: Gather::new(nodes, count) });
         self.ask_to_serve(cx);
@@ -58,7 +58,11 @@ impl Leader {
     pub(super) fn ask_to_serve(&mut self, cx: &mut Cx<'_>) {
         let (Phase::Announcing { nodes }, Some(plan)) = (&self.phase, &self.plan) else { return };
         for node in nodes.silent() {
-            cx.send(self.life(node, Role::Node), self.epoch, Serve { plan: plan.clone() });
+            cx.send(
+                self.liveness.endpoint(node, Role::Node),
+                self.epoch,
+                Serve { plan: plan.clone() },
+            );
         }
     }
 
@@ -70,9 +74,9 @@ impl Leader {
     }
 
     pub(super) fn begin_to_watch(&mut self, cx: &mut Cx<'_>) {
-        self.silent_ticks.clear();
-        self.late_count = 0;
+        self.liveness.begin_serving();
+        self.timeouts.reset_late_count();
         self.enter(cx, Phase::Serving);
-        self.warn_of_settings(cx);
+        self.warnings.update(cx, &self.cluster);
     }
 }

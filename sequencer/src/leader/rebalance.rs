@@ -15,6 +15,8 @@ use common::configuration::{PlacementChange, Sources};
 use common::message::{CatchUp, EpochPlan};
 use common::{Cx, Endpoint, Epoch, Mark, NodeId, Peer, Role, Time, Version};
 
+use super::cluster::Cluster;
+use super::liveness::Liveness;
 use super::lock::any_incarnation;
 use super::members::Change;
 use super::{Leader, Phase, doubled, list};
@@ -56,6 +58,46 @@ impl Rebalance {
         self.tried = (count.saturating_add(1), cx.now.plus(pause));
         true
     }
+
+    /// Turns `plan` into the intended switch, if the locked logs still allow it.
+    pub(super) fn switch_if_intended(
+        &mut self,
+        cluster: &Cluster,
+        liveness: &Liveness,
+        plan: &mut EpochPlan,
+        whole: &[NodeId],
+    ) {
+        let is_intended = core::mem::take(&mut self.is_intended);
+        if let Some(change) = cluster.change().filter(|_| is_intended)
+            && plan.returning.is_empty()
+            && self.judge_switch(cluster, liveness, change, whole).is_ok()
+        {
+            plan_switch(cluster, liveness, plan, change);
+        }
+    }
+
+    /// Fails with the reason to wait, unless the cluster can switch with the complete logs `whole`.
+    fn judge_switch(
+        &self,
+        cluster: &Cluster,
+        liveness: &Liveness,
+        change: &PlacementChange,
+        whole: &[NodeId],
+    ) -> Result<(), String> {
+        cluster.state().placement().ok_or("waiting for the first epoch")?;
+        let is_missing = |node: &NodeId| !whole.contains(node) && !cluster.is_being_removed(*node);
+        if let Some(node) = cluster.state().placed().into_iter().find(is_missing) {
+            return Err(format!("waiting for {node} to return"));
+        }
+        let mut copying = [cluster.receivers(), cluster.being_added(change)].concat();
+        copying.retain(|node| {
+            self.near.get(node).is_none_or(|life| liveness.incarnations().get(node) != Some(life))
+        });
+        if copying.is_empty() {
+            return Ok(());
+        }
+        Err(format!("waiting for {} to copy their streams", list("nodes", copying.into_iter())))
+    }
 }
 
 impl Leader {
@@ -64,10 +106,10 @@ impl Leader {
         if !matches!(self.phase, Phase::Serving) {
             return;
         }
-        let Some(change) = self.change().cloned() else {
+        let Some(change) = self.cluster.change().cloned() else {
             return self.rebalance = Rebalance::default();
         };
-        for node in self.being_added(&change) {
+        for node in self.cluster.being_added(&change) {
             let plan = self.plan.clone().expect("an epoch that serves has a plan");
             let catch_up = CatchUp {
                 plan: EpochPlan { returning: Vec::new(), ..plan },
@@ -77,23 +119,16 @@ impl Leader {
             };
             cx.send(any_incarnation(node, Role::LogServer), self.epoch, catch_up);
         }
-        self.poll_moves(cx, &change.target);
-        if self.judge_switch(&change, &self.old_log_servers()).is_ok() && self.rebalance.may_try(cx)
+        self.moves.poll(cx, &self.cluster, self.epoch, &change.target);
+        if self
+            .rebalance
+            .judge_switch(&self.cluster, &self.liveness, &change, &self.cluster.old_log_servers())
+            .is_ok()
+            && self.rebalance.may_try(cx)
         {
             let near = self.rebalance.near.clone();
             self.recover(cx, "placement_changed");
             (self.rebalance.near, self.rebalance.is_intended) = (near, true);
-        }
-    }
-
-    /// Turns `plan` into the intended switch, if the locked logs still allow it.
-    pub(super) fn switch_if_intended(&mut self, plan: &mut EpochPlan, whole: &[NodeId]) {
-        let is_intended = core::mem::take(&mut self.rebalance.is_intended);
-        if let Some(change) = self.change().filter(|_| is_intended)
-            && plan.returning.is_empty()
-            && self.judge_switch(change, whole).is_ok()
-        {
-            self.plan_switch(plan, change);
         }
     }
 
@@ -109,83 +144,45 @@ impl Leader {
         }
     }
 
-    /// The change in progress.
-    pub(super) fn change(&self) -> Option<&PlacementChange> {
-        self.state.membership.seats.configuration().change.as_ref()
-    }
-
-    /// The nodes of the target that are not log servers yet.
-    pub(super) fn being_added(&self, change: &PlacementChange) -> Vec<NodeId> {
-        let placed = self.state.placed();
-        let nodes = change.target.slot_ids().map(|slot| self.node_in(slot));
-        nodes.filter(|node| !placed.contains(node)).collect()
-    }
-
-    pub(super) fn is_being_added(&self, node: NodeId) -> bool {
-        self.change().is_some_and(|change| self.being_added(change).contains(&node))
-    }
-
-    /// Whether the change in progress ends the placement slot of a log server.
-    pub(super) fn is_being_removed(&self, node: NodeId) -> bool {
-        let slot = self.state.membership.seats.slot_of(node);
-        self.change().is_some_and(|change| !change.target.contains(slot))
-    }
-
-    /// The log servers that gain streams and keep their logs.
-    fn receivers(&self) -> Vec<NodeId> {
-        let Some(current) = self.state.placement() else { return Vec::new() };
-        let slots = self.state.membership.seats.configuration().receivers(&current);
-        slots.map(|slot| self.node_in(slot)).collect()
-    }
-
     /// A description of the change's progress, for `status`.
     pub(super) fn progress(&self, change: &PlacementChange) -> String {
-        let Err(wait) = self.judge_switch(change, &self.old_log_servers()) else {
+        let Err(wait) = self.rebalance.judge_switch(
+            &self.cluster,
+            &self.liveness,
+            change,
+            &self.cluster.old_log_servers(),
+        ) else {
             return "about to switch".to_owned();
         };
-        let is_blocked = matches!(self.phase, Phase::Serving) && !self.receivers().is_empty();
-        let wait = self.move_obstacle().filter(|_| is_blocked).unwrap_or(wait);
-        self.move_progress().map(|left| format!("{wait}: {left}")).unwrap_or(wait)
+        let is_blocked =
+            matches!(self.phase, Phase::Serving) && !self.cluster.receivers().is_empty();
+        let wait = self.moves.obstacle(&self.cluster).filter(|_| is_blocked).unwrap_or(wait);
+        self.moves.progress(&self.cluster).map(|left| format!("{wait}: {left}")).unwrap_or(wait)
     }
+}
 
-    /// Fails with the reason to wait, unless the cluster can switch with the complete logs `whole`.
-    fn judge_switch(&self, change: &PlacementChange, whole: &[NodeId]) -> Result<(), String> {
-        self.state.placement().ok_or("waiting for the first epoch")?;
-        let is_missing = |node: &NodeId| !whole.contains(node) && !self.is_being_removed(*node);
-        if let Some(node) = self.state.placed().into_iter().find(is_missing) {
-            return Err(format!("waiting for {node} to return"));
-        }
-        let mut copying = [self.receivers(), self.being_added(change)].concat();
-        copying.retain(|node| {
-            self.rebalance
-                .near
-                .get(node)
-                .is_none_or(|life| self.incarnations.get(node) != Some(life))
-        });
-        if copying.is_empty() {
-            return Ok(());
-        }
-        Err(format!("waiting for {} to copy their streams", list("nodes", copying.into_iter())))
-    }
-
-    /// Switches `plan` to the target placement. All log servers that gain streams are recruited as
-    /// *returning*: they copy their last versions, and the trims that clients sent only to the old replicas
-    /// (I13).
-    fn plan_switch(&self, plan: &mut EpochPlan, change: &PlacementChange) {
-        let (current, mut configuration) = (plan.placement(), plan.seats.configuration().clone());
-        let nodes: Vec<NodeId> = change.target.slot_ids().map(|slot| self.node_in(slot)).collect();
-        let servers = nodes.iter().map(|node| self.life(*node, Role::LogServer)).collect();
-        configuration.previous = Some(Sources {
-            whole: core::mem::replace(&mut plan.log_servers, servers),
-            others: core::mem::take(&mut plan.absent),
-            replication: plan.replication,
-            domains: configuration.domains.clone(),
-        });
-        plan.returning = change.prepared.iter().map(|(slot, _)| self.node_in(*slot)).collect();
-        plan.returning.extend(self.receivers());
-        plan.replication = change.target.replication();
-        configuration.complete_change(&current, plan.epoch);
-        plan.seats.configure(configuration);
-        assert_eq!(plan.placement(), change.target, "I18: the epoch has the prepared placement");
-    }
+/// Switches `plan` to the target placement. All log servers that gain streams are recruited as
+/// *returning*: they copy their last versions, and the trims that clients sent only to the old replicas
+/// (I13).
+fn plan_switch(
+    cluster: &Cluster,
+    liveness: &Liveness,
+    plan: &mut EpochPlan,
+    change: &PlacementChange,
+) {
+    let (current, mut configuration) = (plan.placement(), plan.seats.configuration().clone());
+    let nodes: Vec<NodeId> = change.target.slot_ids().map(|slot| cluster.node_in(slot)).collect();
+    let servers = nodes.iter().map(|node| liveness.endpoint(*node, Role::LogServer)).collect();
+    configuration.previous = Some(Sources {
+        whole: core::mem::replace(&mut plan.log_servers, servers),
+        others: core::mem::take(&mut plan.absent),
+        replication: plan.replication,
+        domains: configuration.domains.clone(),
+    });
+    plan.returning = change.prepared.iter().map(|(slot, _)| cluster.node_in(*slot)).collect();
+    plan.returning.extend(cluster.receivers());
+    plan.replication = change.target.replication();
+    configuration.complete_change(&current, plan.epoch);
+    plan.seats.configure(configuration);
+    assert_eq!(plan.placement(), change.target, "I18: the epoch has the prepared placement");
 }

@@ -13,24 +13,25 @@ impl Leader {
     /// Plans the epoch and sends `Recruit` for each role.
     pub(super) fn recruit(&mut self, cx: &mut Cx<'_>, start: Start) {
         let recovery_version = start.recovery_version;
-        let last_begin = self.state.generations.last().map_or(Version::ZERO, |last| last.begin);
+        let last_begin = self.cluster.generations().last().map_or(Version::ZERO, |last| last.begin);
         assert!(
             recovery_version >= last_begin,
             "I9: RV {recovery_version} is below the generation's begin {last_begin}"
         );
         let ready = self.returns.take_ready();
         let is_expected = !ready.is_empty();
-        let is_there =
-            |(node, peer): &(NodeId, common::Peer)| self.incarnations.get(node) == Some(peer);
+        let is_there = |(node, peer): &(NodeId, common::Peer)| {
+            self.liveness.incarnations().get(node) == Some(peer)
+        };
         let caught_up = ready.into_iter().filter(is_there).map(|(node, _)| node);
         let returning = caught_up.chain(start.lagging.iter().copied()).collect();
         let mut plan = self.plan_epoch(cx, &start, returning);
-        self.switch_if_intended(&mut plan, &start.whole);
-        if self.state.generations.is_empty() && cx.knobs.spread_replicas > 0 {
-            self.spread_first_epoch(&mut plan);
+        self.rebalance.switch_if_intended(&self.cluster, &self.liveness, &mut plan, &start.whole);
+        if self.cluster.generations().is_empty() && cx.knobs.spread_replicas > 0 {
+            self.cluster.spread_first_epoch(&mut plan);
         }
-        if is_expected && !self.takes_back_absent(&plan) {
-            self.note_failed_return(cx);
+        if is_expected && !self.replicas.takes_back_absent(&plan) {
+            self.returns.note_failure(cx);
         }
         if cx.has_bug(InjectedBug::SeatByNumber) {
             plan.seats = SlotMap::new();
@@ -58,24 +59,30 @@ impl Leader {
         returning: Vec<NodeId>,
     ) -> EpochPlan {
         let (leader, whole) = (cx.me, &start.whole);
-        let topology = &self.topology;
+        let topology = self.cluster.topology();
         let index = |place: usize| u8::try_from(place).expect("at most 256 of a role");
         // Streams stay on their log servers, so the register's last generation overrides the topology.
-        let (placed, replication) = match self.state.generations.last() {
+        let (placed, replication) = match self.cluster.generations().last() {
             Some(last) => ([&last.log_servers[..], &last.absent].concat(), last.replication),
             None => (topology.log_servers.clone(), topology.replication),
         };
         let (mut placed, returning) =
-            self.promote_replacements(&placed, replication, whole, returning);
+            self.cluster.promote_replacements(&placed, replication, whole, returning);
         placed.sort_by_key(|node| topology.log_servers.iter().position(|other| other == node));
         let is_present = |node: &NodeId| whole.contains(node) || returning.contains(node);
-        let seats = self.state.membership.seats.among(&placed);
+        let seats = self.cluster.membership().seats.among(&placed);
         let configuration = seats.configuration();
         let homes = resized(topology.proxies.clone(), configuration.proxy_count);
         // The epoch may switch to log servers that are being added.
-        let added = self.incarnations.keys().copied().filter(|node| self.is_being_added(*node));
+        let added = self
+            .liveness
+            .incarnations()
+            .keys()
+            .copied()
+            .filter(|node| self.cluster.is_being_added(*node));
         let needed = placed.iter().copied().filter(is_present).chain(added).chain([leader.node]);
-        let proxies = self.place_roles(cx, &homes, &needed.collect::<Vec<_>>(), &self.shunned);
+        let proxies =
+            self.place_roles(cx, &homes, &needed.collect::<Vec<_>>(), self.liveness.shunned());
         let homes = topology.resolvers.iter().map(|(node, _)| *node).collect();
         let homes = resized(homes, configuration.resolver_count);
         let needed = [&proxies[..], &[leader.node]].concat();
@@ -88,17 +95,19 @@ impl Leader {
             first_version: start.first_version,
             leader,
             sequencer: leader.with_role(Role::Sequencer),
-            proxies: proxies.map(|(i, node)| self.life(node, Role::Proxy(index(i)))).collect(),
+            proxies: proxies
+                .map(|(i, node)| self.liveness.endpoint(node, Role::Proxy(index(i))))
+                .collect(),
             resolvers: resolvers
                 .map(|(i, node)| ResolverShare {
-                    resolver: self.life(node, Role::Resolver(index(i))),
+                    resolver: self.liveness.endpoint(node, Role::Resolver(index(i))),
                     begin: first_key(topology, i, homes.len()),
                 })
                 .collect(),
             log_servers: placed
                 .iter()
                 .filter(|node| is_present(node))
-                .map(|node| self.life(*node, Role::LogServer))
+                .map(|node| self.liveness.endpoint(*node, Role::LogServer))
                 .collect(),
             absent: placed.iter().filter(|node| !is_present(node)).copied().collect(),
             returning,
@@ -110,23 +119,12 @@ impl Leader {
     /// Whether a proxy or resolver is on a starved node, and the leader's own node could take it.
     pub(super) fn has_starved_role(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
         let me = cx.me.node;
-        let is_fit = !self.is_starved(cx, me)
-            && !self.shunned.contains(&me)
-            && !self.state.membership.is_leaving(me);
+        let is_fit = !self.health.is_starved(cx, me)
+            && !self.liveness.shunned().contains(&me)
+            && !self.cluster.membership().is_leaving(me);
         let mut roles =
             plan.proxies.iter().chain(plan.resolvers.iter().map(|share| &share.resolver));
-        is_fit && roles.any(|role| self.is_starved(cx, role.node))
-    }
-
-    /// With too few failure domains, replicas are placed without them, and a warning says so.
-    fn spread_first_epoch(&self, plan: &mut EpochPlan) {
-        let spread = self.spread(&plan.placed(), plan.replication);
-        let mut configuration = plan.seats.configuration().clone();
-        configuration.is_spread = true;
-        if spread.is_valid() {
-            configuration.domains = spread.shared_domains();
-        }
-        plan.seats.configure(configuration);
+        is_fit && roles.any(|role| self.health.is_starved(cx, role.node))
     }
 
     /// Chooses the nodes for the roles of one kind. Each role runs on its *home*, the configured node, unless
@@ -142,11 +140,12 @@ impl Leader {
         needed: &[NodeId],
         shunned: &BTreeSet<NodeId>,
     ) -> Vec<NodeId> {
-        let stays = |node: &NodeId| !self.state.membership.is_leaving(*node);
-        let is_fit =
-            |node: &NodeId| stays(node) && !shunned.contains(node) && !self.is_starved(cx, *node);
-        let alive = || self.incarnations.keys().copied();
-        let linked = || alive().filter(|node| self.is_linked_to_all(cx, *node, needed));
+        let stays = |node: &NodeId| !self.cluster.membership().is_leaving(*node);
+        let is_fit = |node: &NodeId| {
+            stays(node) && !shunned.contains(node) && !self.health.is_starved(cx, *node)
+        };
+        let alive = || self.liveness.incarnations().keys().copied();
+        let linked = || alive().filter(|node| self.health.is_linked_to_all(cx, *node, needed));
         let fit: Vec<NodeId> = linked().filter(is_fit).collect();
         let staying: Vec<NodeId> = linked().filter(stays).collect();
         let able = [fit, staying, linked().collect(), alive().collect()]
@@ -154,7 +153,7 @@ impl Leader {
             .find(|able| !able.is_empty());
         let able = able.unwrap_or_default();
         assert!(!able.is_empty(), "roles are placed once somebody was found");
-        let turned = |place: usize| (place + self.late_count as usize) % able.len();
+        let turned = |place: usize| (place + self.timeouts.late_count() as usize) % able.len();
         let home_of = |home: &NodeId| {
             let place = able.iter().position(|node| node == home)?;
             Some(able[turned(place)])
@@ -162,8 +161,9 @@ impl Leader {
         let mut taken: Vec<NodeId> = homes.iter().filter_map(home_of).collect();
         let load = |taken: &[NodeId], place: usize| {
             let node = able[place];
-            let is_near =
-                |other: NodeId| self.domain(other).is_some_and(|d| self.domain(node) == Some(d));
+            let is_near = |other: NodeId| {
+                self.cluster.domain(other).is_some_and(|d| self.cluster.domain(node) == Some(d))
+            };
             let own = taken.iter().filter(|other| **other == node).count();
             let near = taken.iter().filter(|other| is_near(**other)).count();
             (own, near, turned(place))

@@ -9,73 +9,30 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use common::register::{
-    Generation, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest, RegisterState,
-    Revision,
-};
-use common::{Cx, Epoch, InjectedBug, Mark, Note};
+use common::register::{Generation, RegisterAnswer, RegisterOutcome, RegisterState, Revision};
+use common::{Cx, InjectedBug, Mark, Note};
 
 use super::absent::last_with;
 use super::election::Decision;
 use super::members::Change;
 use super::rebalance::Rebalance;
 use super::replicas::Replicas;
-use super::{Checking, Leader, Phase, RETRY};
+use super::{Checking, Leader, Phase};
 
 const REMEDY: &str = "stop all nodes and run `millrace cluster recover`";
 
-/// A lower bound of the newest published generation. A register below it was lost or rolled back.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Published {
-    known: Epoch,
-    /// `known` when the current read began. The read may miss generations that were published later.
-    known_before_read: Epoch,
-}
-
-impl Published {
-    pub(super) fn learn(&mut self, generation: Epoch) {
-        self.known = self.known.max(generation);
-    }
-}
-
 impl Leader {
-    /// The epoch of the register's last generation; zero without one.
-    pub(super) fn last_generation(&self) -> Epoch {
-        self.state.generations.last().map_or(Epoch::ZERO, |last| last.epoch)
-    }
-
     pub(super) fn read_register(&mut self, cx: &mut Cx<'_>, checking: Option<Checking>) {
-        self.published.known_before_read = self.published.known;
-        self.ask_register(cx, RegisterOp::Read);
+        self.register.read(cx);
         self.enter(cx, Phase::Reading { checking });
     }
 
-    fn ask_register(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
-        // Only the response to the newest request counts. The outcome of an older write is learned by
-        // reading.
-        self.register_request += 1;
-        self.election.note_register_request(cx.now);
-        cx.register(RegisterRequest { id: self.register_request, op });
-    }
-
     pub(super) fn handle_register(&mut self, cx: &mut Cx<'_>, answer: RegisterAnswer) {
-        let has_responded = !matches!(
-            answer.outcome,
-            RegisterOutcome::Indeterminate(_) | RegisterOutcome::Unavailable(_)
-        );
-        if answer.id != self.register_request {
-            if has_responded && matches!(self.phase, Phase::Following) {
-                self.election.note_late_register_response();
-            }
+        if !self.register.accept(&self.phase, &answer, cx.now.since(self.timeouts.since())) {
             return;
-        }
-        self.register_patience = 0;
-        if has_responded {
-            self.election.note_register_response(cx.now, self.since);
         }
         match answer.outcome {
             RegisterOutcome::Value(revision, bytes) => {
-                self.backoff.reset();
                 self.handle_register_value(cx, revision, &bytes);
             }
             RegisterOutcome::Written(revision) => self.handle_register_written(cx, revision),
@@ -91,7 +48,8 @@ impl Leader {
             RegisterOutcome::Indeterminate(_) => {
                 cx.mark(Mark::RegisterIndeterminate);
                 if cx.has_bug(InjectedBug::TrustIndeterminate) {
-                    return self.handle_register_written(cx, Revision(self.revision.0 + 1));
+                    return self
+                        .handle_register_written(cx, Revision(self.register.revision().0 + 1));
                 }
                 match self.phase.clone() {
                     Phase::Claiming { wanted } => {
@@ -100,17 +58,11 @@ impl Leader {
                     Phase::Publishing { wanted } => {
                         self.read_register(cx, Some(Checking::Publish(wanted)));
                     }
-                    _ => self.wait_for_register(cx),
+                    _ => self.register.back_off(cx),
                 }
             }
-            RegisterOutcome::Unavailable(_) => self.wait_for_register(cx),
+            RegisterOutcome::Unavailable(_) => self.register.back_off(cx),
         }
-    }
-
-    /// Called when nothing was written. The phase's timer retries with a growing backoff.
-    fn wait_for_register(&mut self, cx: &mut Cx<'_>) {
-        let wait = self.backoff.next(cx.knobs.register_backoff_ms_max, cx.rng);
-        cx.arm_after(RETRY, wait);
     }
 
     fn handle_register_value(&mut self, cx: &mut Cx<'_>, revision: Revision, bytes: &Bytes) {
@@ -125,9 +77,9 @@ impl Leader {
                 return cx.halt("corrupt_register", format!("{what}; {REMEDY}"));
             }
         };
-        self.revision = revision;
-        self.state = state;
-        let (found, known) = (self.last_generation(), self.published.known_before_read);
+        self.adopt(revision, state);
+        let found = self.cluster.last_generation();
+        let known = self.register.published_before_read();
         if found < known {
             let detail = format!(
                 "the register is empty or out of date: its last generation is {found}, \
@@ -136,12 +88,12 @@ impl Leader {
             return cx.halt("register_behind", detail);
         }
         // A register that has lost only claims is still usable, if their epochs are not used again.
-        self.state.epoch = self.state.epoch.max(self.known_epoch());
+        self.cluster.skip_epochs_through(self.known_epoch());
         match checking {
-            Some(Checking::Claim(wanted)) if self.state == wanted => {
+            Some(Checking::Claim(wanted)) if *self.cluster.state() == wanted => {
                 self.write_again(cx, Phase::Claiming { wanted });
             }
-            Some(Checking::Publish(wanted)) if self.state == wanted => {
+            Some(Checking::Publish(wanted)) if *self.cluster.state() == wanted => {
                 if cx.has_bug(InjectedBug::TrustReadBack) {
                     return self.published(cx);
                 }
@@ -149,11 +101,13 @@ impl Leader {
             }
             // Another candidate has claimed a newer epoch, so let it lead. An unknown claim by an earlier
             // incarnation of this node is treated the same way.
-            _ if self.has_rivals() && self.state.epoch > self.known_epoch() => {
-                self.heard = self.state.epoch;
+            _ if self.cluster.has_rivals() && self.cluster.state().epoch > self.known_epoch() => {
+                self.election.hear_of(self.cluster.state().epoch);
                 self.follow(cx, "newer_leader");
             }
-            _ if self.should_yield(cx.me.node) => self.follow(cx, "leaving"),
+            _ if self.election.should_yield(&self.cluster, cx.me.node) => {
+                self.follow(cx, "leaving")
+            }
             // An indeterminate write may still be in flight. The next write expects the same revision, so at
             // most one of the two succeeds.
             _ => match self.decide(cx) {
@@ -173,24 +127,19 @@ impl Leader {
     /// the standby was cancelled. Only an acknowledged write does.
     fn write_again(&mut self, cx: &mut Cx<'_>, phase: Phase) {
         cx.mark(Mark::RegisterRewritten);
-        // Fast reads must not keep resetting the time that slow writes are given.
-        self.rewrite_count = self.rewrite_count.saturating_add(1);
-        self.register_patience = self.rewrite_count;
-        let value = self.state.encode();
-        self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
+        self.register.write_again(cx, self.cluster.state());
         self.enter(cx, phase);
     }
 
     fn handle_register_written(&mut self, cx: &mut Cx<'_>, revision: Revision) {
-        self.rewrite_count = 0;
-        assert!(revision > self.revision, "a write moves {:?}, not to {revision:?}", self.revision);
+        self.register.note_written(revision);
         match self.phase.clone() {
             Phase::Claiming { wanted } => {
-                (self.revision, self.state) = (revision, wanted);
+                self.adopt(revision, wanted);
                 self.claimed(cx);
             }
             Phase::Publishing { wanted } => {
-                (self.revision, self.state) = (revision, wanted);
+                self.adopt(revision, wanted);
                 self.published(cx);
             }
             _ => {}
@@ -200,35 +149,36 @@ impl Leader {
     /// Writes the next epoch to the register, which fences the writes of all earlier leaders.
     fn claim(&mut self, cx: &mut Cx<'_>) {
         self.plan = None;
-        if self.election.wait.take().is_some() {
-            self.recovering_since = cx.now;
+        if self.election.end_wait().is_some() {
+            self.timeouts.begin_recovery(cx.now);
         }
         let wanted = RegisterState {
-            epoch: self.state.epoch.plus(1),
+            epoch: self.cluster.state().epoch.plus(1),
             leader: cx.me.node,
             stamp: cx.rng.next(),
-            generations: self.state.generations.clone(),
-            membership: self.membership_to_claim(cx),
+            generations: self.cluster.generations().to_vec(),
+            membership: self.cluster.membership_to_claim(cx, &self.health, &self.changes),
         };
-        let value = wanted.encode();
-        self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
+        self.register.write(cx, &wanted);
         self.enter(cx, Phase::Claiming { wanted });
     }
 
     fn claimed(&mut self, cx: &mut Cx<'_>) {
-        assert!(self.state.epoch > self.epoch, "{} is not above {}", self.state.epoch, self.epoch);
-        assert_eq!(self.state.leader, cx.me.node, "the claim is this leader's own");
-        self.epoch = self.state.epoch;
-        self.yields = 0;
-        self.election.handed_over = None;
+        assert!(
+            self.cluster.state().epoch > self.epoch,
+            "{} is not above {}",
+            self.cluster.state().epoch,
+            self.epoch
+        );
+        assert_eq!(self.cluster.state().leader, cx.me.node, "the claim is this leader's own");
+        self.epoch = self.cluster.state().epoch;
         // The claim has written these changes to the register.
         let changes = core::mem::take(&mut self.changes);
-        self.expect_joined(cx, &changes);
+        self.liveness.expect_joined(cx, &self.cluster, &changes);
         if changes.iter().any(|change| matches!(change, Change::Configure(_))) {
             self.rebalance = Rebalance::default();
         }
-        if !self.is_leading && self.has_rivals() {
-            self.is_leading = true;
+        if self.election.win(&self.cluster) {
             self.handle_beat_timer(cx);
         }
         self.find_nodes(cx);
@@ -238,7 +188,7 @@ impl Leader {
     pub(super) fn publish(&mut self, cx: &mut Cx<'_>) {
         let plan = self.plan.as_ref().expect("a plan was proven");
         let generations = close_and_open(
-            &self.state.generations,
+            self.cluster.generations(),
             Generation {
                 epoch: plan.epoch,
                 first_epoch: plan.epoch,
@@ -249,26 +199,35 @@ impl Leader {
                 replication: plan.replication,
             },
         );
-        let mut wanted = RegisterState { stamp: cx.rng.next(), generations, ..self.state.clone() };
+        let mut wanted =
+            RegisterState { stamp: cx.rng.next(), generations, ..self.cluster.state().clone() };
         let mut configuration = plan.seats.configuration().clone();
         configuration.previous = None;
         wanted.membership.seats.configure(configuration);
         wanted.check().expect("the generations stay in order");
-        let value = wanted.encode();
-        self.ask_register(cx, RegisterOp::Cas { expect: self.revision, value });
+        self.register.write(cx, &wanted);
         self.enter(cx, Phase::Publishing { wanted });
     }
 
     fn published(&mut self, cx: &mut Cx<'_>) {
-        assert_eq!(self.state.epoch, self.epoch, "I10: no newer epoch was claimed meanwhile");
+        assert_eq!(
+            self.cluster.state().epoch,
+            self.epoch,
+            "I10: no newer epoch was claimed meanwhile"
+        );
         cx.note(Note::GenerationWritten { epoch: self.epoch });
         self.note_returned(cx);
         if self.plan.as_ref().is_some_and(|plan| plan.seats.configuration().previous.is_some()) {
             cx.mark(Mark::PlacementChanged);
         }
-        self.published.learn(self.epoch);
+        self.register.learn_published(self.epoch);
         self.replicas = Replicas::default();
         self.announce(cx);
+    }
+
+    fn adopt(&mut self, revision: Revision, state: RegisterState) {
+        self.register.set_revision(revision);
+        self.cluster.adopt(state);
     }
 }
 

@@ -17,6 +17,8 @@ use common::{
     RequestId, Role, Time, Version,
 };
 
+use super::cluster::Cluster;
+use super::health::Health;
 use super::recovery_version::{LogEnd, Start, choose};
 use super::{Leader, Phase};
 
@@ -33,17 +35,17 @@ pub(super) struct Replicas {
     /// When enough logs had first responded.
     enough_since: Option<Time>,
     /// Log servers of the last generation that copy through RV in the current attempt.
-    pub(super) lagging: Vec<NodeId>,
+    lagging: Vec<NodeId>,
     /// Open logs that have reported damage.
     damaged: BTreeSet<NodeId>,
     /// Slow or full logs that are to be left out.
-    pub(super) degraded: BTreeSet<NodeId>,
+    degraded: BTreeSet<NodeId>,
     /// Lagging logs that did not finish copying, for example because of a full or slow disk.
-    pub(super) failed_to_copy: BTreeSet<NodeId>,
+    failed_to_copy: BTreeSet<NodeId>,
     /// Set while the current attempt waits for absent log servers (see `minimum`).
-    pub(super) catch_up_plan: Option<EpochPlan>,
+    catch_up_plan: Option<EpochPlan>,
     /// The log servers that have caught up under `catch_up_plan`.
-    pub(super) caught_up: BTreeMap<NodeId, Peer>,
+    caught_up: BTreeMap<NodeId, Peer>,
 }
 
 impl Replicas {
@@ -54,6 +56,87 @@ impl Replicas {
         self.catch_up_plan = None;
         self.caught_up.clear();
     }
+
+    /// Whether the plan takes back a log server that was not present in the last generation.
+    pub(super) fn takes_back_absent(&self, plan: &EpochPlan) -> bool {
+        plan.returning.iter().any(|node| !self.lagging.contains(node))
+    }
+
+    /// Called when Recruiting times out. Lagging logs that have not responded become absent in the next
+    /// attempt, and catch up in the background.
+    pub(super) fn give_up_lagging(&mut self, phase: &Phase) {
+        let Phase::Recruiting { roles } = phase else { return };
+        let silent = roles.silent().filter(|role| role.role == Role::LogServer);
+        self.failed_to_copy.extend(silent.map(|role| role.node));
+    }
+
+    fn leave_out_degraded(
+        &self,
+        cx: &Cx<'_>,
+        cluster: &Cluster,
+        health: &Health,
+        start: &mut Start,
+    ) {
+        // An epoch with a starved node would be ended at once.
+        let mut starved = cluster.old_log_servers();
+        starved.retain(|node| *node != cx.me.node && health.is_starved(cx, *node));
+        for node in self.degraded.iter().chain(&starved) {
+            let is_whole = |other: NodeId| other != *node && start.whole.contains(&other);
+            let stays = |other: NodeId| {
+                is_whole(other) || (other != *node && start.lagging.contains(&other))
+            };
+            let incomplete: Vec<NodeId> =
+                cluster.old_log_servers().into_iter().filter(|other| !is_whole(*other)).collect();
+            let missing: Vec<NodeId> =
+                cluster.state().placed().into_iter().filter(|other| !stays(*other)).collect();
+            let has_enough = match self.degraded.contains(node) {
+                true => cluster.keeps_minimum(cx, &missing),
+                false => cluster.can_leave_out_all(cx, &missing),
+            };
+            if cluster.leaves_a_replica(&incomplete) && has_enough {
+                start.whole.retain(|other| other != node);
+                start.lagging.retain(|other| other != node);
+            }
+        }
+    }
+
+    /// Whether to wait for silent logs because all logs that end at `version` have restarted. After a power
+    /// failure, nodes start at different times. Without this wait, the first disk would decide RV alone, even
+    /// if it is the damaged one.
+    fn waits_after_restart(&self, cx: &Cx<'_>, logs: &[LogEnd], version: Version) -> bool {
+        let wait_ms =
+            (RESTART_FINDINGS * cx.knobs.finding_ms).min(cx.knobs.recovery_patience_ms / 4);
+        let mut shortest = logs.iter().filter(|log| log.end == version);
+        shortest.all(|log| log.downtime_us().is_some())
+            && cx.now.since(self.enough_since.unwrap_or(cx.now)) < Duration::from_millis(wait_ms)
+    }
+
+    pub(super) fn note_failed_copy(&mut self, node: NodeId) {
+        self.failed_to_copy.insert(node);
+    }
+
+    pub(super) fn note_degraded(&mut self, node: NodeId) {
+        self.degraded.insert(node);
+    }
+
+    pub(super) fn is_degraded(&self, node: NodeId) -> bool {
+        self.degraded.contains(&node)
+    }
+
+    /// Waits for absent log servers to catch up under `plan`. Returns whether the wait begins now.
+    pub(super) fn wait_under(&mut self, plan: EpochPlan) -> bool {
+        self.catch_up_plan.replace(plan).is_none()
+    }
+
+    pub(super) const fn catch_up_plan(&self) -> Option<&EpochPlan> {
+        self.catch_up_plan.as_ref()
+    }
+
+    /// Returns all log servers that have caught up during the wait.
+    pub(super) fn note_caught_up(&mut self, server: Peer) -> &BTreeMap<NodeId, Peer> {
+        self.caught_up.insert(server.node, server);
+        &self.caught_up
+    }
 }
 
 impl Leader {
@@ -62,7 +145,7 @@ impl Leader {
         let Phase::Locking { locks } = &self.phase else {
             panic!("RV follows the locks, not {}", self.phase.name())
         };
-        let last = self.state.generations.last().expect("a generation is locked");
+        let last = self.cluster.generations().last().expect("a generation is locked");
         let known: Vec<Version> = locks.answered().map(|(_, of)| of.known_committed).collect();
         // Every intact log reaches `committed`. That includes the recovery transaction, which was durable on
         // all log servers before the generation was published.
@@ -80,31 +163,36 @@ impl Leader {
         let lost: Vec<NodeId> = lost.iter().map(|log| log.node).collect();
         let loss =
             || format!("the logs of {lost:?} are damaged, or end before committed {committed}");
-        if !self.can_do_without(cx, &lost) {
+        if !self.cluster.can_do_without(cx, &lost) {
             return self.halt_on_loss(cx, &lost, &loss());
         }
         let mut missing = last.log_servers.clone();
         missing.retain(|node| logs.iter().all(|log| log.node != *node));
-        if !self.can_do_without(cx, &missing) || logs.is_empty() {
+        if !self.cluster.can_do_without(cx, &missing) || logs.is_empty() {
             return;
         }
-        let mut ready = self.returns.ready.clone();
-        ready.retain(|node, life| self.incarnations.get(node) == Some(life));
+        let mut ready = self.returns.ready().clone();
+        ready.retain(|node, life| self.liveness.incarnations().get(node) == Some(life));
         if !self.has_minimum_with(cx, &ready) {
             return self.wait_for_replicas(cx, logs.iter().map(|log| log.node).collect());
         }
         self.replicas.enough_since.get_or_insert(cx.now);
         let is_any_silent = missing.len() > lost.len();
         logs.retain(|log| {
-            !self.replicas.damaged.contains(&log.node) || !self.add_missing(&mut missing, log.node)
+            !self.replicas.damaged.contains(&log.node)
+                || !self.cluster.add_missing(&mut missing, log.node)
         });
         // Counts how many of the shortest logs could have lost their tail while every stream keeps a replica.
         let mut shortest = logs.clone();
         shortest.sort_by_key(|log| log.end);
-        let spare = shortest.iter().take_while(|log| self.add_missing(&mut missing, log.node));
+        let spare =
+            shortest.iter().take_while(|log| self.cluster.add_missing(&mut missing, log.node));
         let spare_count = spare.count();
         let version = choose(&logs, spare_count);
-        if spare_count == 0 && is_any_silent && self.waits_after_restart(cx, &logs, version) {
+        if spare_count == 0
+            && is_any_silent
+            && self.replicas.waits_after_restart(cx, &logs, version)
+        {
             return;
         }
         if !lost.is_empty() {
@@ -114,7 +202,7 @@ impl Leader {
         let mut start =
             faulty_start(cx, &logs, &known).unwrap_or_else(|| Start::at(version, &logs));
         start.lagging.retain(|node| !self.replicas.failed_to_copy.contains(node));
-        self.leave_out_degraded(cx, &mut start);
+        self.replicas.leave_out_degraded(cx, &self.cluster, &self.health, &mut start);
         self.replicas.lagging.clone_from(&start.lagging);
         self.recruit(cx, start);
     }
@@ -156,58 +244,6 @@ impl Leader {
         }
     }
 
-    /// Called when Recruiting times out. Lagging logs that have not responded become absent in the next
-    /// attempt, and catch up in the background.
-    pub(super) fn give_up_lagging(&mut self) {
-        let Phase::Recruiting { roles } = &self.phase else { return };
-        let silent = roles.silent().filter(|role| role.role == Role::LogServer);
-        self.replicas.failed_to_copy.extend(silent.map(|role| role.node));
-    }
-
-    fn leave_out_degraded(&self, cx: &Cx<'_>, start: &mut Start) {
-        // An epoch with a starved node would be ended at once.
-        let mut starved = self.old_log_servers();
-        starved.retain(|node| *node != cx.me.node && self.is_starved(cx, *node));
-        for node in self.replicas.degraded.iter().chain(&starved) {
-            let is_whole = |other: NodeId| other != *node && start.whole.contains(&other);
-            let stays = |other: NodeId| {
-                is_whole(other) || (other != *node && start.lagging.contains(&other))
-            };
-            let incomplete: Vec<NodeId> =
-                self.old_log_servers().into_iter().filter(|other| !is_whole(*other)).collect();
-            let missing: Vec<NodeId> =
-                self.state.placed().into_iter().filter(|other| !stays(*other)).collect();
-            let has_enough = match self.replicas.degraded.contains(node) {
-                true => self.keeps_minimum(cx, &missing),
-                false => self.can_leave_out_all(cx, &missing),
-            };
-            if self.leaves_a_replica(&incomplete) && has_enough {
-                start.whole.retain(|other| other != node);
-                start.lagging.retain(|other| other != node);
-            }
-        }
-    }
-
-    /// Adds `node` to `missing` if every stream still keeps a replica. Returns whether it was added.
-    fn add_missing(&self, missing: &mut Vec<NodeId>, node: NodeId) -> bool {
-        missing.push(node);
-        let is_bearable = self.leaves_a_replica(missing);
-        missing.pop_if(|_| !is_bearable);
-        is_bearable
-    }
-
-    /// Whether to wait for silent logs because all logs that end at `version` have restarted. After a power
-    /// failure, nodes start at different times. Without this wait, the first disk would decide RV alone, even
-    /// if it is the damaged one.
-    fn waits_after_restart(&self, cx: &Cx<'_>, logs: &[LogEnd], version: Version) -> bool {
-        let wait_ms =
-            (RESTART_FINDINGS * cx.knobs.finding_ms).min(cx.knobs.recovery_patience_ms / 4);
-        let mut shortest = logs.iter().filter(|log| log.end == version);
-        shortest.all(|log| log.downtime_us().is_some())
-            && cx.now.since(self.replicas.enough_since.unwrap_or(cx.now))
-                < Duration::from_millis(wait_ms)
-    }
-
     /// Called when some stream may have no intact replica. Halts the log servers whose logs end too early, so
     /// that no later recovery trusts them while the log that exposed the loss is silent. If there are none,
     /// halts the log servers whose logs do not open.
@@ -220,7 +256,7 @@ impl Leader {
         for node in if short.is_empty() { &closed } else { &short } {
             let refusal = Refusal::new(Code::Corrupt, detail.clone());
             let refused = Refused { request: RequestId::ZERO, refusal };
-            cx.send(self.life(*node, Role::LogServer), self.epoch, refused);
+            cx.send(self.liveness.endpoint(*node, Role::LogServer), self.epoch, refused);
         }
         if closed.is_empty() {
             cx.halt("log_lost", detail);

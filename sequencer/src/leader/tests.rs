@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use common::connectivity::SILENT_TICKS_MAX;
+use common::connectivity::{Connectivity, SILENT_TICKS_MAX};
 use common::message::{ClusterView, CommitOutcome, CommitReply, Recruited, Refused, Serving};
-use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome};
+use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome, Revision};
 use common::{
-    FENCE_JUMP_VERSIONS, Incarnation, Knobs, Output, Position, Prng, Refusal, Role, Version,
+    FENCE_JUMP_VERSIONS, Incarnation, Knobs, Output, Peer, Position, Prng, Refusal, Role, Version,
     WallTime,
 };
 
@@ -337,7 +337,11 @@ fn a_node_that_lived_anew_while_others_were_being_found_is_noticed() {
         // The connection was seen to break during Finding, so that no PeerDown comes any more.
         world.incarnation = 2;
         world.run_until_serving();
-        assert_eq!(world.leader.incarnations[&NODE].incarnation, Incarnation(2), "{lost}");
+        assert_eq!(
+            world.leader.liveness.incarnations()[&NODE].incarnation,
+            Incarnation(2),
+            "{lost}"
+        );
         assert_eq!(world.leader.status().cause, "node_restarted");
     }
 }
@@ -457,7 +461,7 @@ fn a_recovery_goes_on_without_a_node_that_only_leads_and_tells_it_later() {
     assert_eq!(world.leader.status().phase, "finding_nodes");
     assert_eq!(world.leader.status().waiting_for, "nodes n9");
     serve_alone(&mut world);
-    assert!(!world.leader.incarnations.contains_key(&RIVAL));
+    assert!(!world.leader.liveness.incarnations().contains_key(&RIVAL));
     world.elsewhere.clear();
     let view = sign_of_life(&mut world);
     world.run(Some(from_rival(Role::Node, 1, view)));
@@ -476,8 +480,9 @@ fn the_only_candidate_reports_its_epoch_unless_it_waits_for_log_servers() {
     let mut heartbeat = common::message::NodeHeartbeat::default();
     heartbeat.hung.push(NODE);
     let link = common::connectivity::LinkState::Up;
-    world.leader.connectivity = Connectivity::new(NODE);
-    world.leader.connectivity.insert(NODE, link, Some(heartbeat.into()));
+    let mut connectivity = Connectivity::new(NODE);
+    connectivity.insert(NODE, link, Some(heartbeat.into()));
+    world.leader.health = Health::new(connectivity);
     world.run(None);
     assert_eq!((world.leader.phase(), led(&world)), ("waiting_for_nodes", None));
 }
@@ -537,7 +542,7 @@ fn a_late_answer_of_the_register_does_not_end_the_patience_of_a_follower() {
     let mut world = with_rival();
     world.fates = vec![("read", Fate::Lose)];
     world.run(None);
-    let request = world.leader.register_request;
+    let request = world.leader.register.last_request();
     world.run(Some(beat(5)));
     assert_eq!(world.leader.status().phase, "following");
     let outcome = RegisterOutcome::Unavailable("late".to_owned());
@@ -550,7 +555,7 @@ fn a_follower_misses_the_register_until_it_responds() {
     let mut world = with_rival();
     world.fates = vec![("read", Fate::Lose)];
     world.run(None);
-    let id = world.leader.register_request;
+    let id = world.leader.register.last_request();
     world.run(Some(beat(5)));
     let later = world.now.plus(Duration::from_secs(10));
     assert!(world.leader.has_register(world.now, &world.knobs));
@@ -662,7 +667,7 @@ fn a_log_that_ends_below_what_another_knows_committed_is_lost() {
 fn a_log_that_has_lost_something_is_left_out_where_the_others_have_it() {
     let world = with_a_log_lost(2);
     assert_eq!((&world.halts[..], world.leader.status().phase), (&[][..], "announcing"));
-    let generation = world.leader.state.generations.last().unwrap();
+    let generation = world.leader.cluster.state().generations.last().unwrap();
     assert_eq!((&generation.log_servers[..], &generation.absent[..]), (&[NODE][..], &[RIVAL][..]));
 }
 

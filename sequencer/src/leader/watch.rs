@@ -15,9 +15,10 @@
 use std::collections::BTreeSet;
 
 use common::connectivity::SILENT_TICKS_MAX;
-use common::message::{EpochPlan, FindCluster, Serve};
+use common::message::{FindCluster, Serve};
 use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Peer, Role};
 
+use super::liveness::has_role;
 use super::lock::any_incarnation;
 use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
@@ -28,19 +29,7 @@ pub(super) const LATE_FINDINGS: u64 = 10;
 impl Leader {
     /// One tick of the serving epoch. Polls every node, and gives up on nodes that have been silent too long.
     pub(super) fn watch(&mut self, cx: &mut Cx<'_>) {
-        self.incarnations.retain(|node, _| {
-            // A silent node without a role is only forgotten. It does not end the epoch.
-            self.silent_ticks.get(node).is_none_or(|ticks| *ticks <= SILENT_TICKS_MAX)
-                || has_role(self.plan.as_ref(), *node)
-        });
-        // A forgotten node is no longer doubted, so the other nodes' ticks count again.
-        self.doubted.retain(|node| self.incarnations.contains_key(node));
-        let only_doubted = !self.doubted.is_empty();
-        for node in self.incarnations.keys() {
-            // While a node is doubted, ticks are too short to count against the other nodes.
-            let counts = !only_doubted || self.doubted.contains(node);
-            *self.silent_ticks.entry(*node).or_insert(0) += u32::from(counts);
-        }
+        self.liveness.tick(self.plan.as_ref());
         self.poll_nodes(cx);
         self.ask_to_catch_up(cx);
         self.tend_members(cx);
@@ -51,11 +40,7 @@ impl Leader {
         if cx.has_bug(InjectedBug::DeadRoleIgnored) {
             return;
         }
-        let silent = self.silent_ticks.iter().filter(|(_, ticks)| **ticks > SILENT_TICKS_MAX);
-        let silent = silent.map(|(node, _)| *node).filter(|node| !self.is_monitored(*node));
-        let silent: BTreeSet<NodeId> = silent.collect();
-        if silent.iter().any(|node| has_role(self.plan.as_ref(), *node)) {
-            self.gone = silent;
+        if self.liveness.detect_failure(&self.health, self.plan.as_ref()) {
             self.recover(cx, "node_silent");
         }
     }
@@ -64,23 +49,23 @@ impl Leader {
     /// it. Each attempt gets more time, so that a slow node that is needed eventually succeeds.
     pub(super) fn start_over_when_late(&mut self, cx: &mut Cx<'_>) {
         if self.is_silent_in_recovery(cx) {
-            self.late_count += 1;
+            self.timeouts.note_late();
             cx.mark(Mark::SilentInRecovery);
             // The silent nodes are not added to `gone`. Finding waits for them once more, so that a wrong
             // suspicion does not cost the epoch their replicas.
             return self.recover(cx, "node_silent");
         }
-        let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.late_count)
-            .max(self.scaled(LATE_FINDINGS * cx.knobs.finding_ms));
-        if cx.now.since(self.since) < patience || self.catch_up_plan().is_some() {
+        let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.timeouts.late_count())
+            .max(self.health.scaled(LATE_FINDINGS * cx.knobs.finding_ms));
+        if cx.now.since(self.timeouts.since()) < patience || self.catch_up_plan().is_some() {
             return;
         }
         match self.phase {
             // A log server that does not respond to the lock may have restarted since it was found.
             Phase::Locking { .. } | Phase::Recruiting { .. } | Phase::Proving => {
-                self.late_count += 1;
+                self.timeouts.note_late();
                 cx.mark(Mark::RecoveryLate);
-                self.give_up_lagging();
+                self.replicas.give_up_lagging(&self.phase);
                 self.recover(cx, "phase_late");
             }
             // The generation is published. A remaining node gets `Serve` when it responds to a poll.
@@ -93,31 +78,28 @@ impl Leader {
     /// the phase would wait as long as for a slow node. Nodes are polled every `watch_ms`, so live ones have
     /// responded.
     fn is_silent_in_recovery(&self, cx: &Cx<'_>) -> bool {
-        let Some(plan) = self.plan.as_ref().filter(|_| self.waits_for_plan()) else { return false };
+        let Some(plan) = self.plan.as_ref().filter(|_| self.phase.waits_for_plan()) else {
+            return false;
+        };
         // The timeout grows with each attempt, because all nodes on a slow host are silent for a while.
         let ticks_ms = u64::from(SILENT_TICKS_MAX) * cx.knobs.watch_ms;
-        let patience = doubled(ticks_ms.max(cx.knobs.finding_ms), self.late_count);
+        let patience = doubled(ticks_ms.max(cx.knobs.finding_ms), self.timeouts.late_count());
         let is_silent = |node: &NodeId| {
             *node != cx.me.node
-                && !self.is_monitored(*node)
-                && cx.now.since(self.since) > patience
-                && self.silence(cx.now, *node) > patience
+                && !self.health.is_monitored(*node)
+                && cx.now.since(self.timeouts.since()) > patience
+                && self.liveness.silence(&self.timeouts, cx.now, *node) > patience
         };
         all_roles(plan).into_iter().any(|role| is_silent(&role.node))
-    }
-
-    /// Whether the phase waits for the nodes of the plan.
-    pub(super) const fn waits_for_plan(&self) -> bool {
-        matches!(self.phase, Phase::Recruiting { .. } | Phase::Proving | Phase::Announcing { .. })
     }
 
     /// Polls the nodes for their incarnations. A node that has restarted since its response in Finding drops
     /// all messages for its old incarnation, so only a poll reveals the restart.
     pub(super) fn poll_nodes(&self, cx: &mut Cx<'_>) {
-        let mut nodes: BTreeSet<NodeId> = self.incarnations.keys().copied().collect();
+        let mut nodes: BTreeSet<NodeId> = self.liveness.incarnations().keys().copied().collect();
         match self.phase {
-            Phase::Serving | Phase::Waiting => nodes.extend(self.nodes()),
-            Phase::Locking { .. } => nodes.extend(self.old_log_servers()),
+            Phase::Serving | Phase::Waiting => nodes.extend(self.cluster.nodes()),
+            Phase::Locking { .. } => nodes.extend(self.cluster.old_log_servers()),
             _ => {}
         }
         for node in nodes {
@@ -129,28 +111,23 @@ impl Leader {
     /// Handles a node's response to a poll or to Finding. `epoch` is the epoch that the node reports to
     /// clients.
     pub(super) fn note_alive(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
-        self.published.learn(epoch);
+        self.register.learn_published(epoch);
         if self.is_overtaken(epoch) {
             cx.mark(Mark::LeaderOvertaken);
-            self.heard = self.heard.max(epoch);
+            self.election.hear_of(epoch);
             return self.give_way(cx, "newer_epoch");
         }
-        if self.is_before_recruiting() && epoch > self.last_generation() {
+        if self.phase.is_before_recruiting() && epoch > self.cluster.last_generation() {
             return self.recover(cx, "newer_generation");
         }
-        self.silent_ticks.insert(from.node, 0);
-        self.heard_at.insert(from.node, cx.now);
-        let known = self.incarnations.get(&from.node).copied();
-        if self.doubted.remove(&from.node) && known == Some(from.peer()) {
-            cx.mark(Mark::PeerLivesOn);
-        }
+        let known = self.liveness.hear(cx, from);
         if self.misses_log(from.node) {
             return self.recover(cx, "log_server_found");
         }
         let is_ignored = cx.has_bug(InjectedBug::DeadRoleIgnored);
         let is_new = known.is_some_and(|peer| peer != from.peer());
         let is_needed = has_role(self.plan.as_ref(), from.node);
-        if self.is_past_finding() && is_new && is_needed && !is_ignored {
+        if self.phase.is_past_finding() && is_new && is_needed && !is_ignored {
             return self.recover(cx, "node_restarted");
         }
         let (Phase::Serving, Some(plan)) = (&self.phase, &self.plan) else { return };
@@ -163,30 +140,33 @@ impl Leader {
             cx.send(from, self.epoch, Serve { plan: plan.clone() });
         }
         if epoch < self.epoch || known.is_none() {
-            self.incarnations.insert(from.node, from.peer());
+            self.liveness.add(from.peer());
         }
     }
 
     /// Whether a node's `epoch` shows that this leader is fenced. Nodes report only published epochs, so a
     /// newer one proves that another leader has published. This leader may get no other sign of that.
     fn is_overtaken(&self, epoch: Epoch) -> bool {
-        let has_claimed = self.is_past_finding() || matches!(self.phase, Phase::Finding { .. });
+        let has_claimed =
+            self.phase.is_past_finding() || matches!(self.phase, Phase::Finding { .. });
         has_claimed && epoch > self.epoch
     }
 
     pub(super) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
         let is_ignored = cx.has_bug(InjectedBug::DeadRoleIgnored);
-        if !self.is_past_finding() || self.incarnations.get(&peer.node) != Some(&peer) || is_ignored
+        if !self.phase.is_past_finding()
+            || self.liveness.incarnations().get(&peer.node) != Some(&peer)
+            || is_ignored
         {
             return;
         }
         self.poll_nodes(cx);
-        if self.is_monitored(peer.node) {
+        if self.health.is_monitored(peer.node) {
             return;
         }
-        self.doubted.insert(peer.node);
+        self.liveness.doubt(peer.node);
         if matches!(self.phase, Phase::Serving) {
-            self.pacing.reset();
+            self.timeouts.reset_pacing();
             self.arm_retry(cx);
         }
     }
@@ -198,31 +178,8 @@ impl Leader {
         let is_proxy = self.plan.as_ref().is_some_and(|plan| plan.proxies.contains(&from));
         if is_proxy && matches!(self.phase, Phase::Serving) {
             cx.mark(Mark::PipelineStalled);
-            self.shunned.insert(from.node);
+            self.liveness.shun(from.node);
             self.recover(cx, "pipeline_stalled");
         }
     }
-
-    const fn is_before_recruiting(&self) -> bool {
-        matches!(self.phase, Phase::Finding { .. } | Phase::Locking { .. })
-    }
-
-    pub(super) const fn is_past_finding(&self) -> bool {
-        !matches!(
-            self.phase,
-            Phase::Idle
-                | Phase::Following
-                | Phase::Waiting
-                | Phase::Reading { .. }
-                | Phase::Claiming { .. }
-                | Phase::Finding { .. }
-        )
-    }
-}
-
-/// Whether the epoch needs `node`. Before there is a plan, any node may be needed.
-fn has_role(plan: Option<&EpochPlan>, node: NodeId) -> bool {
-    plan.is_none_or(|plan| {
-        plan.leader.node == node || all_roles(plan).iter().any(|role| role.node == node)
-    })
 }

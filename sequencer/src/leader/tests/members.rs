@@ -163,12 +163,13 @@ fn the_replacement_of_one_that_is_whole_waits_while_another_is_missing() {
     world.serve_with_spare();
     let mut state = world.state();
     state.membership.reassign_slot(NODE, SPARE);
-    world.leader.state = state;
+    world.leader.cluster.adopt(state);
     let placed = [NODE, RIVAL];
-    let (assigned, ready) = world.leader.promote_replacements(&placed, 2, &[NODE], vec![SPARE]);
+    let (assigned, ready) =
+        world.leader.cluster.promote_replacements(&placed, 2, &[NODE], vec![SPARE]);
     assert_eq!((assigned, ready), (placed.to_vec(), vec![]), "I9: it would be one copy too few");
     let (assigned, ready) =
-        world.leader.promote_replacements(&placed, 2, &[NODE, RIVAL], vec![SPARE]);
+        world.leader.cluster.promote_replacements(&placed, 2, &[NODE, RIVAL], vec![SPARE]);
     assert_eq!((assigned, ready), (vec![SPARE, RIVAL], vec![SPARE]));
 }
 

@@ -1,0 +1,103 @@
+//! Decides how long a phase waits, and when it resends its requests.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use common::{Backoff, Cx, NodeId, Time};
+
+use super::health::Health;
+
+/// A response that takes longer than this many times `finding_ms` indicates an outage, not network latency.
+const FAR_FINDINGS: u32 = 4;
+
+/// The timing of the running recovery and of its phase.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Timeouts {
+    /// When the phase began.
+    since: Time,
+    /// When the present recovery began.
+    recovering_since: Time,
+    /// The backoff for resending the phase's requests. It starts short, as a peer may only be opening its
+    /// log.
+    pacing: Backoff,
+    /// The number of consecutive attempts in which a phase timed out.
+    late_count: u32,
+    distance: Distance,
+}
+
+/// Measures the latency to the nodes by their first responses in a recovery, including those that arrive
+/// after Finding. With a fixed timeout and a latency above `finding_ms`, each recovery would leave out a
+/// healthy log server, and its return would cause the next recovery.
+#[derive(Clone, Debug, Default)]
+struct Distance {
+    /// When Finding began.
+    began: Time,
+    heard: BTreeSet<NodeId>,
+    slowest: Duration,
+    /// Twice the slowest response in the previous recovery. Finding and Locking wait this long, or
+    /// `finding_ms` if that is longer.
+    patience: Duration,
+}
+
+impl Timeouts {
+    pub(super) const fn begin_recovery(&mut self, now: Time) {
+        self.recovering_since = now;
+    }
+
+    pub(super) fn begin_phase(&mut self, now: Time) {
+        self.since = now;
+        self.reset_pacing();
+    }
+
+    /// Starts the next measurement of the latency.
+    pub(super) fn begin_finding(&mut self, now: Time) {
+        let patience = 2 * self.distance.slowest;
+        self.distance = Distance { began: now, patience, ..Distance::default() };
+    }
+
+    pub(super) fn hear(&mut self, cx: &Cx<'_>, node: NodeId) {
+        let took = cx.now.since(self.distance.began);
+        let longest = FAR_FINDINGS * Duration::from_millis(cx.knobs.finding_ms);
+        if self.distance.heard.insert(node) && took <= longest {
+            self.distance.slowest = self.distance.slowest.max(took);
+        }
+    }
+
+    /// The time until the phase's requests are sent again.
+    pub(super) fn next_pause(&mut self, cx: &mut Cx<'_>, longest_ms: u64) -> Duration {
+        self.pacing.next(longest_ms, cx.rng)
+    }
+
+    pub(super) fn reset_pacing(&mut self) {
+        self.pacing.reset();
+    }
+
+    pub(super) const fn note_late(&mut self) {
+        self.late_count += 1;
+    }
+
+    pub(super) const fn reset_late_count(&mut self) {
+        self.late_count = 0;
+    }
+
+    pub(super) const fn since(&self) -> Time {
+        self.since
+    }
+
+    pub(super) const fn recovering_since(&self) -> Time {
+        self.recovering_since
+    }
+
+    pub(super) const fn late_count(&self) -> u32 {
+        self.late_count
+    }
+
+    /// The time from which the phase may continue without the silent nodes.
+    pub(super) fn late_at(&self, cx: &Cx<'_>, health: &Health) -> Time {
+        self.since.plus(self.distance.patience.max(health.scaled(cx.knobs.finding_ms)))
+    }
+
+    pub(super) fn is_late(&self, cx: &Cx<'_>, health: &Health) -> bool {
+        cx.now >= self.late_at(cx, health)
+    }
+}
