@@ -4,8 +4,9 @@ use bytes::Bytes;
 use common::disk::{PAGE_BYTES, padded};
 use common::{Payload, SegmentId, Sequence, StreamId, Version};
 
-use super::Log;
+use super::meta::MetaSlots;
 use super::segments::{Segment, SegmentIndex};
+use super::store::Store;
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
 use crate::format::frame::{BlockEntry, FrameHeader, encode_head, frame_bytes, header_hash};
 use crate::format::segment::{
@@ -87,46 +88,45 @@ impl SegmentBuilder {
     }
 }
 
-impl Log {
-    /// Encodes the file of `segment`, with the `contents` that `builder` has listed.
-    pub(super) fn encode_segment(
-        &self,
-        id: SegmentId,
-        segment: &Segment,
-        builder: SegmentBuilder,
-        contents: Contents,
-    ) -> Encoded {
-        let SegmentBuilder { frames, entries, zones, last_sequence, .. } = builder;
-        let (node, last) = (self.node, segment.last);
-        let frames_end = SEGMENT_HEADER_BYTES + frames.len() as u64;
-        let footer = Footer { frames_end, ..segment.footer(node, id, contents.clone()) };
-        let footer_offset = padded(frames_end);
-        let index_pages_at = footer.index_pages_offset(footer_offset);
-        let owner = contents.page_owner(node, id);
-        let (encoded, index_pages) = (footer.encode(), encode_index_pages(owner, &entries));
-        let times = TimeIndex::new(&zones);
-        let time_pages = times.encode(owner, last.hash);
-        // Reserve the maximum: if the segment is sealed again, its footer may be larger, because the width of
-        // a column depends on its values.
-        let (blocks, streams) = (contents.entry_count() as usize, contents.summary_count());
-        let footer_end = footer_offset + footer_bytes_max(blocks, streams, 0);
-        let file_bytes = footer_end + time_pages.len() as u64 + PAGE_BYTES;
-        let rest = footer_end - index_pages_at - index_pages.len() as u64;
-        let header = SegmentHeader {
-            segment_bytes: file_bytes,
-            condensed: Some(CompactedEnd { sequence: last.sequence, hash: last.hash }),
-            ..segment.header(node, id)
-        };
-        let witness = Witness { sequence: last_sequence, ..self.meta.witness() };
-        let mut data = Payload::from(witness.embed(&header.encode()));
-        let padding = (footer_offset - frames_end) as usize;
-        let trailer = witness.embed(&footer.trailer(footer_offset, &encoded).encode());
-        let (padding, rest) = (vec![0; padding].into(), vec![0; rest as usize].into());
-        for piece in [frames.into(), padding, encoded, index_pages, time_pages, rest, trailer] {
-            data.push(piece);
-        }
-        assert_eq!(data.len() as u64, file_bytes, "{id} has the length that its header says");
-        let segment_index = SegmentIndex { contents, index_pages_at, index_pages: None };
-        Encoded { data, file_bytes, frames_end, segment_index, times }
+/// Encodes the file of `segment`, with the `contents` that `builder` has listed.
+pub(super) fn encode_segment(
+    store: &Store,
+    meta: &MetaSlots,
+    id: SegmentId,
+    segment: &Segment,
+    builder: SegmentBuilder,
+    contents: Contents,
+) -> Encoded {
+    let SegmentBuilder { frames, entries, zones, last_sequence, .. } = builder;
+    let (node, last) = (store.node(), segment.last);
+    let frames_end = SEGMENT_HEADER_BYTES + frames.len() as u64;
+    let footer = Footer { frames_end, ..segment.footer(node, id, contents.clone()) };
+    let footer_offset = padded(frames_end);
+    let index_pages_at = footer.index_pages_offset(footer_offset);
+    let owner = contents.page_owner(node, id);
+    let (encoded, index_pages) = (footer.encode(), encode_index_pages(owner, &entries));
+    let times = TimeIndex::new(&zones);
+    let time_pages = times.encode(owner, last.hash);
+    // Reserve the maximum: if the segment is sealed again, its footer may be larger, because the width of
+    // a column depends on its values.
+    let (blocks, streams) = (contents.entry_count() as usize, contents.summary_count());
+    let footer_end = footer_offset + footer_bytes_max(blocks, streams, 0);
+    let file_bytes = footer_end + time_pages.len() as u64 + PAGE_BYTES;
+    let rest = footer_end - index_pages_at - index_pages.len() as u64;
+    let header = SegmentHeader {
+        segment_bytes: file_bytes,
+        condensed: Some(CompactedEnd { sequence: last.sequence, hash: last.hash }),
+        ..segment.header(node, id)
+    };
+    let witness = Witness { sequence: last_sequence, ..meta.witness() };
+    let mut data = Payload::from(witness.embed(&header.encode()));
+    let padding = (footer_offset - frames_end) as usize;
+    let trailer = witness.embed(&footer.trailer(footer_offset, &encoded).encode());
+    let (padding, rest) = (vec![0; padding].into(), vec![0; rest as usize].into());
+    for piece in [frames.into(), padding, encoded, index_pages, time_pages, rest, trailer] {
+        data.push(piece);
     }
+    assert_eq!(data.len() as u64, file_bytes, "{id} has the length that its header says");
+    let segment_index = SegmentIndex { contents, index_pages_at, index_pages: None };
+    Encoded { data, file_bytes, frames_end, segment_index, times }
 }

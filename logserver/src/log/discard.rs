@@ -15,8 +15,9 @@ use std::collections::VecDeque;
 use common::disk::{DiskOp, File, Lane};
 use common::{Cx, Epoch, Mark, SegmentId, Version};
 
+use super::io::Purpose;
 use super::meta::MetaSlots;
-use super::{Log, LogEvent, Phase, Purpose, Tip};
+use super::{Log, LogEvent, Phase, Tip};
 
 /// The segments that opening has accepted so far.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +74,7 @@ impl Log {
         let meta = self.meta.clone();
         self.reset(Phase::Damaged(Box::new(damaged)));
         self.meta = meta;
-        self.events.push(LogEvent::Damaged);
+        self.io.emit(LogEvent::Damaged);
     }
 
     /// Gives up on a damaged log, and leaves its files as they are.
@@ -132,10 +133,10 @@ impl Log {
         let mut steps: VecDeque<DiskOp> = removed.map(|file| DiskOp::Remove { file }).collect();
 
         if damaged.prefix.is_none() {
-            self.meta = MetaSlots::new(self.node);
+            self.meta = MetaSlots::new(self.store.node());
         }
-        self.tip = damaged.prefix.map(|prefix| prefix.tip).unwrap_or_default();
-        self.witness_tip();
+        self.appender.set_tip(damaged.prefix.map(|prefix| prefix.tip).unwrap_or_default());
+        self.meta.witness_tip(&self.appender);
         self.meta.truncate(kept, epoch, damaged.intact_through());
         let slots = self.meta.rewrite_after(damaged.meta_generation);
         let mut files = Vec::from(slots);
@@ -154,11 +155,11 @@ impl Log {
 
     pub(super) fn progress_closing(&mut self, cx: &mut Cx<'_>) {
         let Phase::Closing(closing) = &mut self.phase else { return };
-        if !self.ops.is_empty() {
+        if !self.io.is_idle() {
             return;
         }
         if let Some(op) = closing.steps.pop_front() {
-            return self.request(cx, Lane::Background, Purpose::Discard, op);
+            return self.io.request(cx, Lane::Background, Purpose::Discard, op);
         }
         let damaged = closing.damaged;
         self.phase = Phase::Closed;
@@ -167,8 +168,8 @@ impl Log {
 
     /// Forgets everything but the requests in flight, whose results are ignored as after a crash.
     fn reset(&mut self, phase: Phase) {
-        let ops = core::mem::take(&mut self.ops);
-        let (next_op, may_rebuild) = (self.next_op, self.may_rebuild);
-        *self = Self { phase, ops, next_op, may_rebuild, ..Self::new(self.node) };
+        let mut io = core::mem::take(&mut self.io);
+        io.take_events();
+        *self = Self { phase, io, may_rebuild: self.may_rebuild, ..Self::new(self.store.node()) };
     }
 }

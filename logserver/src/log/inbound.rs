@@ -24,13 +24,15 @@ use common::{
     Cx, Epoch, Mark, Note, Offset, Payload, SegmentId, Sequence, StreamId, Version, WallTime,
 };
 
-use super::builder::{Encoded, SegmentBuilder};
+use super::builder::{Encoded, SegmentBuilder, encode_segment};
 use super::index::{NotDense, Stream};
+use super::meta::MetaSlots;
 use super::segments::Segment;
-use super::times::Times;
+use super::store::Store;
+use super::store::times::Times;
 use super::{Edition, Log, Purpose, Tip};
 use crate::format::frame::{BlockEntry, FrameHeader};
-use crate::format::history::{InboundMove, Placements, Series, StreamHistory};
+use crate::format::history::{InboundMove, Placements, Series};
 use crate::format::meta::{RELEASED, StreamTrim};
 
 /// A history file is written when its frames reach `segment_bytes / FILE_SHARE`.
@@ -42,7 +44,7 @@ const META_SHARE: u64 = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inbound {
     /// The files and the buffer are complete through this version.
-    pub(super) through: Version,
+    through: Version,
     has_uncertain: bool,
     /// The bytes of the files that were written since a meta write was last requested for them.
     unrecorded_bytes: u64,
@@ -84,32 +86,25 @@ pub(crate) enum Certainty {
 }
 
 impl Log {
-    pub(crate) const fn inbound(&self) -> Option<InboundMove> {
-        self.meta.history.inbound
-    }
-
     /// Begins or resumes the move between two placements. Returns the version through which it is copied.
     pub(crate) fn begin_inbound(&mut self, placements: Placements) -> Version {
         // After a crash, files of a later move that the meta has not recorded may have taken the next ids.
-        let last = Series::of(self.history.last_id);
-        match self.inbound().filter(|of| of.placements == placements && of.series == last) {
-            Some(_) if self.inbound.has_uncertain => self.drop_uncertain(),
+        let last = Series::of(self.store.last_history_id());
+        match self.meta.inbound().filter(|of| of.placements == placements && of.series == last) {
+            Some(_) if self.inbound.has_uncertain => {
+                self.inbound.drop_uncertain(&mut self.store, &mut self.meta)
+            }
             Some(_) => {}
             None => {
                 self.end_inbound();
                 let series = last.next();
-                self.history.last_id = *series.ids().start();
+                self.store.reserve_history_id(*series.ids().start());
                 let through = Version::ZERO;
                 self.meta.history.inbound =
                     Some(InboundMove { series, placements, through, is_attached: false });
             }
         }
         self.inbound.through
-    }
-
-    /// Whether a series belongs to a move that can start again without loss.
-    pub(crate) fn is_inbound(&self, series: Series) -> bool {
-        self.inbound().is_some_and(|of| of.series == series && !of.is_attached)
     }
 
     /// Whether a history file is being written. Nothing may be added meanwhile.
@@ -129,32 +124,12 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) {
-        self.add_inbound_stream(stream);
-        self.evictions.trim(stream, through, first_offset);
-        self.meta.history.evictions.trim(stream, through, first_offset);
-        self.free_inbound(stream, through, first_offset);
+        self.store.trim_inbound(&mut self.meta, stream, through, first_offset);
     }
 
     /// Adopts another replica's eviction of an inbound stream, in the same way.
     pub(crate) fn evict_inbound(&mut self, eviction: Eviction) {
-        let stream = eviction.stream;
-        self.add_inbound_stream(stream);
-        let start = self.history.index.stream(stream).expect("it was just added").start(stream);
-        self.evictions.evict(start, eviction);
-        self.meta.history.evictions.evict(start, eviction);
-        self.free_inbound(stream, eviction.last, eviction.end_offset);
-    }
-
-    fn free_inbound(&mut self, stream: StreamId, through: Version, first_offset: Offset) {
-        let series = self.inbound_move().series;
-        if through <= self.history.index.trimmed_through(stream) {
-            return;
-        }
-        self.trim_series(series, stream, through, first_offset);
-        let last_gone = self.history.index.stream(stream).map_or(through, Stream::last_gone);
-        let trim = StreamTrim { stream, through, first_offset, last_gone };
-        self.meta.history.streams.insert(stream, StreamHistory { series, trim });
-        self.meta.touch(false);
+        self.store.evict_inbound(&mut self.meta, eviction);
     }
 
     /// Buffers the blocks of the next copied version, which ascend by stream.
@@ -168,15 +143,24 @@ impl Log {
         assert!(!self.is_writing_inbound(), "{version} is copied during a write");
         assert!(version > self.inbound.through, "{version} after {}", self.inbound.through);
         // The trim may come from a source that is unavailable now, so another one still sends these blocks.
-        blocks.retain(|(entry, _)| version > self.history.index.trimmed_through(entry.stream));
+        blocks.retain(|(entry, _)| {
+            version > self.store.history_index().trimmed_through(entry.stream)
+        });
         if blocks.is_empty() {
             return Ok(());
         }
-        let mut buffer = self.inbound.buffer.take().unwrap_or_else(|| self.new_buffer(cx));
+        let mut buffer = self
+            .inbound
+            .buffer
+            .take()
+            .unwrap_or_else(|| new_buffer(cx, &mut self.store, &mut self.meta));
         for (BlockEntry { stream, base_offset, record_count, .. }, _) in &blocks {
-            self.add_inbound_stream(*stream);
-            let stored =
-                self.history.index.stream(*stream).map_or(Offset::ZERO, Stream::next_offset);
+            self.store.add_inbound_stream(&mut self.meta, *stream);
+            let stored = self
+                .store
+                .history_index()
+                .stream(*stream)
+                .map_or(Offset::ZERO, Stream::next_offset);
             let end = buffer.ends.entry(*stream).or_default();
             let expected = stored.max(*end);
             if *base_offset != expected {
@@ -221,20 +205,26 @@ impl Log {
     /// Starts to write the buffer, if it has a live block.
     pub(crate) fn write_inbound(&mut self, cx: &mut Cx<'_>) {
         let Some(Buffer { id, mut builder, last, .. }) = self.inbound.buffer.take() else { return };
-        let index = &self.history.index;
+        let index = self.store.history_index();
         let contents = builder.list(|stream, version| version > index.trimmed_through(stream));
         let contents = contents.expect("I12: the offsets were checked");
         if contents.entry_count() == 0 {
             return;
         }
-        let Encoded { data, file_bytes, frames_end, segment_index, times } =
-            self.encode_segment(id, &Segment::of_history(0, 0, last, None), builder, contents);
+        let Encoded { data, file_bytes, frames_end, segment_index, times } = encode_segment(
+            &self.store,
+            &self.meta,
+            id,
+            &Segment::of_history(0, 0, last, None),
+            builder,
+            contents,
+        );
         let mut file = Segment::of_history(file_bytes, frames_end, last, Some(segment_index));
         file.times = Times::Sealed(times);
         // A crash leaves a file that the meta does not list, so it can have its final name at once.
         let op = DiskOp::Create { file: file.file(id), bytes: file_bytes };
         self.inbound.writing = Some(Writing { id, file: Some(file), data });
-        self.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Create), op);
+        self.io.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Create), op);
     }
 
     pub(super) fn handle_inbound_written(
@@ -249,23 +239,23 @@ impl Log {
             (InboundOp::Create, Err(DiskError::Full), true) => self.give_up_inbound(cx),
             (InboundOp::Create, Err(DiskError::Full), false) => {}
             (_, Err(error), _) => self.fail(cx, &Purpose::Inbound(op), &error),
-            (_, Ok(_), false) => self.history.unused.push(name),
+            (_, Ok(_), false) => self.store.remove_later(name),
             (InboundOp::Create, Ok(output), true) => {
                 self.files.note_free(&output);
                 let data = core::mem::take(&mut writing.data);
                 self.inbound.writing = Some(writing);
                 let op = DiskOp::Write { file: name, offset: 0, data, durable: true };
-                self.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Write), op);
+                self.io.request(cx, Lane::Background, Purpose::Inbound(InboundOp::Write), op);
             }
             (InboundOp::Write, Ok(_), true) => {
                 cx.mark(Mark::HistoryFileWritten);
                 self.inbound.unrecorded_bytes +=
                     writing.file.as_ref().map_or(0, |of| of.frames_end);
-                self.segments.history.extend(writing.file.map(|file| (id, file)));
-                self.index_history_file(id).expect("I12: the offsets were checked");
+                self.store.add_segment(id, writing.file.expect("the file is wanted"));
+                self.store.index_history_file(id).expect("I12: the offsets were checked");
                 if !self.inbound.has_uncertain {
-                    self.list_inbound_files();
-                    self.inbound_move().through = self.inbound.through;
+                    self.meta.list_inbound_files(&self.store);
+                    self.meta.inbound_move().through = self.inbound.through;
                     if self.inbound.unrecorded_bytes >= META_SHARE * self.meta.last_bytes {
                         self.inbound.unrecorded_bytes = 0;
                         self.meta.touch(false);
@@ -287,65 +277,37 @@ impl Log {
             *through == recovery_version && buffer.is_none() && writing.is_none(),
             "I18: the history through {through} is attached at {recovery_version}"
         );
-        let released = self.index.streams().filter(|(_, of)| of.trimmed_through() == RELEASED);
-        for stream in Vec::from_iter(released.map(|(id, _)| id).filter(|id| is_assigned(*id))) {
-            self.add_inbound_stream(stream);
-            let history = self.history.index.stream(stream).expect("it was just added");
-            let start = StreamTrim {
-                stream,
-                through: recovery_version,
-                first_offset: history.next_offset(),
-                last_gone: history.last_on_disk().map_or(history.last_gone(), |(last, _)| last),
-            };
-            self.index.reset(&start);
-            self.meta.set_log_start(start);
-        }
-        self.list_inbound_files();
-        self.inbound_move().is_attached = true;
+        self.store.attach_streams(&mut self.meta, recovery_version, is_assigned);
+        self.meta.list_inbound_files(&self.store);
+        self.meta.inbound_move().is_attached = true;
         self.meta.touch(true);
     }
 
     /// Undoes [`Log::attach_inbound`], because its epoch was not published. The committed history stays.
     pub(crate) fn detach_inbound(&mut self) {
-        for stream in self.inbound_streams() {
-            let end = self.index.stream(stream).map_or(Offset::ZERO, Stream::next_offset);
-            self.trim_series(Series::LOG, stream, RELEASED, end);
+        for stream in self.store.inbound_streams(&self.meta) {
+            let end = self.store.index().stream(stream).map_or(Offset::ZERO, Stream::next_offset);
+            self.store.trim_series(Series::LOG, stream, RELEASED, end);
             self.meta.set_log_start(released(stream, end));
         }
-        self.inbound_move().is_attached = false;
-        self.drop_uncertain();
+        self.meta.inbound_move().is_attached = false;
+        self.inbound.drop_uncertain(&mut self.store, &mut self.meta);
         self.meta.touch(true);
     }
 
     /// Ends the inbound move, if there is one. Streams that are not attached lose their history.
     pub(crate) fn end_inbound(&mut self) {
-        let Some(InboundMove { series, is_attached, .. }) = self.inbound() else { return };
-        if !is_attached {
-            self.forget_series(series);
-            self.meta.history.streams.retain(|_, of| of.series != series);
-        }
-        for stream in self.inbound_streams() {
-            if self.index.trimmed_through(stream) == RELEASED {
-                self.forget_history(stream);
-                self.meta.history.streams.remove(&stream);
-            }
-        }
-        let evicted = self.evictions.iter().map(|of| of.trim.stream);
-        for stream in
-            Vec::from_iter(evicted.filter(|id| self.index.trimmed_through(*id) == RELEASED))
-        {
-            self.evictions.remove(stream);
-            self.meta.history.evictions.remove(stream);
-        }
+        let Some(InboundMove { series, is_attached, .. }) = self.meta.inbound() else { return };
+        self.store.forget_unattached(&mut self.meta, series, is_attached);
         self.meta.history.inbound = None;
-        self.restart_inbound_at(Version::ZERO);
+        self.inbound.restart_at(Version::ZERO);
         self.meta.touch(false);
     }
 
     /// Commits need the space more than a move does.
     pub(super) fn yield_inbound_space(&mut self, cx: &mut Cx<'_>) {
-        let is_full = self.files.state == LogState::Full;
-        if is_full && self.inbound().is_some_and(|of| !of.is_attached) {
+        let is_full = self.files.state() == LogState::Full;
+        if is_full && self.meta.inbound().is_some_and(|of| !of.is_attached) {
             self.give_up_inbound(cx);
         }
     }
@@ -355,72 +317,60 @@ impl Log {
         let detail =
             "the disk is full, so the streams that were moving here are copied again later";
         cx.note(Note::Warning { code: "move_restarted", detail: detail.to_owned() });
-        self.files.free_bytes = 0;
+        self.files.set_free_bytes(0);
         self.end_inbound();
-    }
-
-    /// Drops the buffer, and the files beyond the last committed one.
-    fn drop_uncertain(&mut self) {
-        let InboundMove { series, through, .. } = *self.inbound_move();
-        let later = self.segments.history.range(series.ids()).filter(|(_, of)| of.end > through);
-        let later = Vec::from_iter(later.map(|(id, _)| *id));
-        self.forget_series(series);
-        later.into_iter().for_each(|id| self.retire_history_file(id));
-        self.index_series(series).expect("I12: these files were indexed before");
-        self.restart_inbound_at(through);
-    }
-
-    fn restart_inbound_at(&mut self, through: Version) {
-        let writing = self.inbound.writing.take().map(|of| Writing { file: None, ..of });
-        self.inbound = Inbound { through, writing, ..Inbound::default() };
-    }
-
-    fn new_buffer(&mut self, cx: &Cx<'_>) -> Buffer {
-        let id = self.history.last_id.plus(1);
-        assert_eq!(Series::of(id), self.inbound_move().series, "the inbound series is the last");
-        self.history.last_id = id;
-        let builder = SegmentBuilder::new(cx.knobs.segment_bytes, 0);
-        Buffer { id, builder, last: Tip::default(), ends: BTreeMap::new() }
-    }
-
-    /// Gives a stream an empty history in the inbound series, unless it has one. Returns that series.
-    fn add_inbound_stream(&mut self, stream: StreamId) -> Series {
-        let series = self.inbound_move().series;
-        if self.history.series.get(&stream) == Some(&series) {
-            return series;
-        }
-        if self.index.stream(stream).is_none() {
-            self.index.reset(&released(stream, Offset::ZERO));
-            self.meta.set_log_start(released(stream, Offset::ZERO));
-        }
-        let start = self.index.trimmed_through(stream);
-        assert_eq!(start, RELEASED, "I18: {stream} moves to a log that holds it");
-        let trim = StreamTrim::none(stream);
-        self.meta.history.streams.insert(stream, StreamHistory { series, trim });
-        self.history.series.insert(stream, series);
-        self.history.index.reset(&trim);
-        series
-    }
-
-    fn list_inbound_files(&mut self) {
-        let listed = self.meta.history.files.keys().next_back().copied().unwrap_or_default();
-        let series = self.inbound_move().series;
-        let files = self.segments.history.range(series.ids()).rev();
-        let new = files.take_while(|(id, _)| **id > listed);
-        self.meta.history.files.extend(new.map(|(id, file)| (*id, file.last.hash)));
-    }
-
-    fn inbound_streams(&self) -> Vec<StreamId> {
-        let series = self.inbound().map(|of| of.series);
-        let streams = self.history.series.iter().filter(|(_, of)| Some(**of) == series);
-        streams.map(|(stream, _)| *stream).collect()
-    }
-
-    const fn inbound_move(&mut self) -> &mut InboundMove {
-        self.meta.history.inbound.as_mut().expect("a move has begun")
     }
 }
 
-const fn released(stream: StreamId, first_offset: Offset) -> StreamTrim {
+impl Inbound {
+    pub(super) fn restart_at(&mut self, through: Version) {
+        let writing = self.writing.take().map(|of| Writing { file: None, ..of });
+        *self = Self { through, writing, ..Self::default() };
+    }
+
+    /// Drops the buffer, and the files beyond the last committed one.
+    fn drop_uncertain(&mut self, store: &mut Store, meta: &mut MetaSlots) {
+        let InboundMove { series, through, .. } = *meta.inbound_move();
+        let later = store.segments().history.range(series.ids()).filter(|(_, of)| of.end > through);
+        let later = Vec::from_iter(later.map(|(id, _)| *id));
+        store.forget_series(series);
+        later.into_iter().for_each(|id| store.retire_history_file(meta, id));
+        store.index_series(meta, series).expect("I12: these files were indexed before");
+        self.restart_at(through);
+    }
+}
+
+impl MetaSlots {
+    pub(crate) const fn inbound(&self) -> Option<InboundMove> {
+        self.history.inbound
+    }
+
+    /// Whether a series belongs to a move that can start again without loss.
+    pub(crate) fn is_inbound(&self, series: Series) -> bool {
+        self.inbound().is_some_and(|of| of.series == series && !of.is_attached)
+    }
+
+    pub(super) const fn inbound_move(&mut self) -> &mut InboundMove {
+        self.history.inbound.as_mut().expect("a move has begun")
+    }
+
+    fn list_inbound_files(&mut self, store: &Store) {
+        let listed = self.history.files.keys().next_back().copied().unwrap_or_default();
+        let series = self.inbound_move().series;
+        let files = store.segments().history.range(series.ids()).rev();
+        let new = files.take_while(|(id, _)| **id > listed);
+        self.history.files.extend(new.map(|(id, file)| (*id, file.last.hash)));
+    }
+}
+
+pub(super) const fn released(stream: StreamId, first_offset: Offset) -> StreamTrim {
     StreamTrim { stream, through: RELEASED, first_offset, last_gone: RELEASED }
+}
+
+fn new_buffer(cx: &Cx<'_>, store: &mut Store, meta: &mut MetaSlots) -> Buffer {
+    let id = store.last_history_id().plus(1);
+    assert_eq!(Series::of(id), meta.inbound_move().series, "the inbound series is the last");
+    store.reserve_history_id(id);
+    let builder = SegmentBuilder::new(cx.knobs.segment_bytes, 0);
+    Buffer { id, builder, last: Tip::default(), ends: BTreeMap::new() }
 }

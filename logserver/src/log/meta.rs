@@ -22,7 +22,8 @@ use common::disk::{DiskOp, File, Lane};
 use common::message::EpochPlan;
 use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
 
-use super::disk_index::Found;
+use super::io::Io;
+use super::store::disk_index::Found;
 use super::{Log, Purpose};
 use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
@@ -32,7 +33,7 @@ use crate::format::witness::Witness;
 
 /// The meta in memory, and how much of it is persisted.
 #[derive(Clone, Debug)]
-pub(super) struct MetaSlots {
+pub(crate) struct MetaSlots {
     node: NodeId,
     locked: Epoch,
     /// The epoch starts that may drop older frames which are still on disk. The last is the latest
@@ -331,6 +332,61 @@ impl MetaSlots {
         self.last_bytes = encoded.len() as u64;
         (File::Meta(meta.slot()), encoded)
     }
+
+    pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        if !self.is_write_due() {
+            return;
+        }
+        let (file, data) = self.next();
+        let (generation, data) = (self.written, Payload::from(data));
+        // Only one meta write is in flight, so a copy queued after file creations and removals would delay
+        // the next urgent change. A small copy costs less in the log lane.
+        let is_short = generation > self.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
+        let is_urgent = self.persisted < self.urgent_ticket || is_short;
+        let lane = if is_urgent { Lane::Log } else { Lane::Background };
+        let op = DiskOp::Write { file, offset: 0, data, durable: true };
+        io.request(cx, lane, Purpose::Meta(generation), op);
+    }
+
+    /// The first offset of `stream` according to the meta, which may be ahead of the index.
+    pub(crate) fn first_offset(&self, stream: StreamId) -> Offset {
+        self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset)
+    }
+
+    /// The latest epoch in which this server was recruited or caught up, and the version at which it began
+    /// here.
+    pub(crate) fn latest_start(&self) -> (Epoch, Version) {
+        self.epochs()
+            .last()
+            .map_or((Epoch::ZERO, Version::ZERO), |start| (start.epoch, start.previous_version))
+    }
+
+    /// Records the versions between this log's `end` and the epoch's first version as skipped. They are
+    /// persisted with the epoch start. A log that was absent cannot tell which of them were really skipped,
+    /// so it counts them all, and keeps idempotency ids longer.
+    pub(crate) fn note_skipped(&mut self, plan: &EpochPlan, end: Version) {
+        let skipped = &mut self.manifest.skipped;
+        let start = end.min(plan.recovery_version).plus(1);
+        skipped.iter_mut().for_each(|range| range.end = range.end.min(start));
+        skipped.push(start..plan.first_version);
+        skipped.retain(|range| !range.is_empty());
+        let excess = skipped.len().saturating_sub(SKIPPED_MAX);
+        if excess > 0 {
+            skipped[excess].start = skipped[0].start;
+            skipped.drain(..excess);
+        }
+    }
+
+    /// The version `count` versions before `version`, not counting those that recoveries skipped.
+    pub(crate) fn versions_before(&self, version: Version, count: u64) -> Version {
+        let mut before = version.minus_saturating(count);
+        for range in self.manifest.skipped.iter().rev() {
+            if before < range.end && range.start < version {
+                before = before.minus_saturating(range.end.min(version).since(range.start));
+            }
+        }
+        before
+    }
 }
 
 /// The further one of two trims of a stream.
@@ -373,21 +429,21 @@ impl Log {
     /// # Errors
     /// [`Missing`] if index pages must be read first. Nothing has changed then.
     ///
-    /// [`Missing`]: super::disk_index::Missing
+    /// [`Missing`]: super::store::disk_index::Missing
     pub(crate) fn persist_trim(
         &mut self,
         stream: StreamId,
         through: Version,
     ) -> Found<Option<(u64, Offset)>> {
         assert!(
-            through <= self.known_committed && through <= self.durable,
+            through <= self.appender.known_committed() && through <= self.appender.durable(),
             "I13: {stream} is trimmed through {through}; committed {}, durable {}",
-            self.known_committed,
-            self.durable
+            self.appender.known_committed(),
+            self.appender.durable()
         );
-        let first_offset = match self.evicted(stream) {
+        let first_offset = match self.store.evicted(stream) {
             Some(evicted) if evicted.eviction.last == through => Some(evicted.eviction.end_offset),
-            _ => self.first_offset_after_trim(stream, through)?,
+            _ => self.store.first_offset_after_trim(stream, through)?,
         };
         Ok(first_offset.map(|first| (self.persist_adopted_trim(stream, through, first), first)))
     }
@@ -400,68 +456,13 @@ impl Log {
         through: Version,
         first_offset: Offset,
     ) -> u64 {
-        let is_in_history =
-            self.history_of(stream).is_some() && through < self.index.trimmed_through(stream);
-        let index = if is_in_history { &self.history.index } else { &self.index };
-        let last_gone = index.last_gone_after_trim(stream, through, first_offset).min(through);
+        let last_gone = self.store.last_gone_after_trim(stream, through, first_offset);
         self.meta.trim(StreamTrim { stream, through, first_offset, last_gone })
     }
 
-    /// The first offset of `stream` according to the meta, which may be ahead of the index.
-    pub(crate) fn persisted_first_offset(&self, stream: StreamId) -> Offset {
-        self.meta.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset)
-    }
-
-    /// The latest epoch in which this server was recruited or caught up, and the version at which it began
-    /// here.
-    pub(crate) fn latest_start(&self) -> (Epoch, Version) {
-        self.meta
-            .epochs()
-            .last()
-            .map_or((Epoch::ZERO, Version::ZERO), |start| (start.epoch, start.previous_version))
-    }
-
-    /// Records the versions between this log's `end` and the epoch's first version as skipped. They are
-    /// persisted with the epoch start. A log that was absent cannot tell which of them were really skipped,
-    /// so it counts them all, and keeps idempotency ids longer.
-    pub(crate) fn note_skipped(&mut self, plan: &EpochPlan, end: Version) {
-        let skipped = &mut self.meta.manifest.skipped;
-        let start = end.min(plan.recovery_version).plus(1);
-        skipped.iter_mut().for_each(|range| range.end = range.end.min(start));
-        skipped.push(start..plan.first_version);
-        skipped.retain(|range| !range.is_empty());
-        let excess = skipped.len().saturating_sub(SKIPPED_MAX);
-        if excess > 0 {
-            skipped[excess].start = skipped[0].start;
-            skipped.drain(..excess);
-        }
-    }
-
-    /// The version `count` versions before `version`, not counting those that recoveries skipped.
-    pub(crate) fn versions_before(&self, version: Version, count: u64) -> Version {
-        let mut before = version.minus_saturating(count);
-        for range in self.meta.manifest.skipped.iter().rev() {
-            if before < range.end && range.start < version {
-                before = before.minus_saturating(range.end.min(version).since(range.start));
-            }
-        }
-        before
-    }
-
-    pub(super) fn write_meta(&mut self, cx: &mut Cx<'_>) {
-        let meta = &mut self.meta;
-        if !meta.is_write_due() {
-            return;
-        }
-        let (file, data) = meta.next();
-        let (generation, data) = (meta.written, Payload::from(data));
-        // Only one meta write is in flight, so a copy queued after file creations and removals would delay
-        // the next urgent change. A small copy costs less in the log lane.
-        let is_short = generation > meta.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
-        let is_urgent = meta.persisted < meta.urgent_ticket || is_short;
-        let lane = if is_urgent { Lane::Log } else { Lane::Background };
-        let op = DiskOp::Write { file, offset: 0, data, durable: true };
-        self.request(cx, lane, Purpose::Meta(generation), op);
+    /// Starts to persist an eviction, and returns the ticket.
+    pub(crate) fn persist_eviction(&mut self, eviction: Eviction) -> u64 {
+        self.meta.evict(eviction)
     }
 }
 

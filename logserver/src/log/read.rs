@@ -18,7 +18,9 @@ use common::disk::{DiskError, DiskOp, DiskOutput, File, Lane};
 use common::{Cx, SegmentId, StreamId};
 
 use super::index::BlockRef;
-use super::{Log, LogEvent, Purpose, data};
+use super::io::{Io, Purpose};
+use super::store::Store;
+use super::{Log, LogEvent, data};
 
 /// The most runs of one read that are in flight at once.
 const RUNS_IN_FLIGHT_MAX: usize = 4;
@@ -120,7 +122,7 @@ impl Log {
     /// Whether the files of all blocks still exist. A segment may have been recycled or compacted since a
     /// block was looked up, because a read holds only the segments that it has yet to read.
     pub(crate) fn has_segments_of(&self, blocks: &[(StreamId, BlockRef)]) -> bool {
-        blocks.iter().all(|(_, block)| self.has_file_of(block))
+        blocks.iter().all(|(_, block)| self.store.has_file_of(block))
     }
 
     /// Starts to read the bodies of `wanted`. [`LogEvent::Read`] reports all of them, or the unreadable
@@ -130,18 +132,20 @@ impl Log {
         let id = ReadId(self.reads.next);
         self.reads.next += 1;
         let runs = plan_runs(&wanted, cx.knobs.read_bytes);
-        runs.iter().for_each(|run| self.hold(run.segment));
+        runs.iter().for_each(|run| self.store.pin(run.segment));
         let bodies = vec![None; wanted.len()];
         let running =
             Running { wanted, bodies, runs, asked: 0, in_flight: 0, failures: Vec::new() };
         self.reads.running.insert(id, running);
-        self.ask_runs(cx, id);
+        self.reads.ask_runs(cx, &mut self.io, id);
         id
     }
+}
 
-    fn ask_runs(&mut self, cx: &mut Cx<'_>, id: ReadId) {
+impl Reads {
+    fn ask_runs(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: ReadId) {
         loop {
-            let running = self.reads.running.get_mut(&id).expect("the read is running");
+            let running = self.running.get_mut(&id).expect("the read is running");
             if running.in_flight >= RUNS_IN_FLIGHT_MAX || running.asked >= running.runs.len() {
                 return;
             }
@@ -150,18 +154,20 @@ impl Log {
             running.in_flight += 1;
             let Run { file, start, end, .. } = running.runs[run];
             let op = DiskOp::Read { file, offset: start, bytes: end - start };
-            self.request(cx, Lane::Background, Purpose::Read { id, run }, op);
+            io.request(cx, Lane::Background, Purpose::Read { id, run }, op);
         }
     }
 
     pub(super) fn handle_run(
         &mut self,
         cx: &mut Cx<'_>,
+        io: &mut Io,
+        store: &mut Store,
         id: ReadId,
         run: usize,
         result: Result<DiskOutput, DiskError>,
     ) {
-        let running = self.reads.running.get_mut(&id).expect("the read is running");
+        let running = self.running.get_mut(&id).expect("the read is running");
         running.in_flight -= 1;
         let segment = running.runs[run].segment;
         let parts = match result {
@@ -172,12 +178,12 @@ impl Log {
             }
         };
         let is_done = running.in_flight == 0 && running.asked == running.runs.len();
-        (0..parts).for_each(|_| self.hold(segment));
-        self.unpin_segment(segment);
+        (0..parts).for_each(|_| store.pin(segment));
+        store.unpin(segment);
         if !is_done {
-            return self.ask_runs(cx, id);
+            return self.ask_runs(cx, io, id);
         }
-        let running = self.reads.running.remove(&id).expect("it was just looked at");
+        let running = self.running.remove(&id).expect("it was just looked at");
         let mut failures = running.failures;
         failures.sort_by_key(|failure| (failure.block.version, failure.stream));
         let result = if failures.is_empty() {
@@ -185,7 +191,7 @@ impl Log {
         } else {
             Err(failures)
         };
-        self.events.push(LogEvent::Read { id, result });
+        io.emit(LogEvent::Read { id, result });
     }
 }
 

@@ -18,9 +18,10 @@ use std::time::Duration;
 use common::disk::{DiskOp, Lane, PAGE_BYTES};
 use common::{Cx, Mark, Payload, SegmentId, Sequence, Time};
 
-use super::index_pages::{HeldPage, LookupId};
+use super::Log;
+use super::io::Purpose;
+use super::lookup::{HeldPage, LookupId};
 use super::walk::Goal;
-use super::{Log, Purpose};
 use crate::format::contents::{Contents, PageEntry, encode_index_pages};
 use crate::format::scan::ScannedFrame;
 
@@ -66,11 +67,11 @@ impl Log {
         self.failed_reindexes.failed.retain(|_, (at, _)| at.plus(rest) > cx.now);
         if let Some((_, what)) = self.failed_reindexes.failed.get(&segment) {
             let what = what.clone();
-            return self.end_lookup(cx, id, Err(what));
+            return self.lookups.end(cx, &mut self.io, &mut self.store, id, Err(what));
         }
         cx.mark(Mark::Refiled);
         let reindex = Reindex { entries: Vec::new(), waiting: vec![id] };
-        self.begin_walk(cx, segment, Goal::Reindex(reindex));
+        self.walks.begin(cx, &mut self.io, &mut self.store, segment, Goal::Reindex(reindex));
     }
 
     pub(super) fn end_reindex(
@@ -82,7 +83,7 @@ impl Log {
     ) {
         let Reindex { mut entries, waiting } = reindex;
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
-        let holder = &self.segments[&segment];
+        let holder = &self.store.segments()[&segment];
         let segment_index =
             holder.segment_index.as_ref().expect("a segment indexed on disk is sealed");
         if Contents::of(&entries).as_ref() != Ok(&segment_index.contents) {
@@ -91,12 +92,14 @@ impl Log {
                 "an index page of segment {segment} is damaged, and its frames, read up to {last} of \
                  {whole}, do not replace it"
             );
-            self.unpin_segment(segment);
+            self.store.unpin(segment);
             self.failed_reindexes.failed.insert(segment, (cx.now, what.clone()));
-            waiting.into_iter().for_each(|id| self.end_lookup(cx, id, Err(what.clone())));
+            waiting.into_iter().for_each(|id| {
+                self.lookups.end(cx, &mut self.io, &mut self.store, id, Err(what.clone()))
+            });
             return;
         }
-        let pages = encode_index_pages(self.page_owner(segment), &entries);
+        let pages = encode_index_pages(self.store.page_owner(segment), &entries);
         let page = |number: u32| {
             let at = number as usize * PAGE_BYTES as usize;
             let page = pages.slice(at..at + PAGE_BYTES as usize);
@@ -104,14 +107,16 @@ impl Log {
         };
         let all = (0..segment_index.contents.page_count()).map(page).collect();
         let offset = segment_index.index_pages_at;
-        self.index_pages.keep(waiting[0], all, cx.knobs.index_bytes_max);
-        waiting.into_iter().for_each(|id| self.end_lookup(cx, id, Ok(())));
+        self.store.cache_pages(cx, waiting[0], all);
+        waiting
+            .into_iter()
+            .for_each(|id| self.lookups.end(cx, &mut self.io, &mut self.store, id, Ok(())));
         let op = DiskOp::Write {
-            file: self.segments[&segment].file(segment),
+            file: self.store.segments()[&segment].file(segment),
             offset,
             data: Payload::from(pages),
             durable: true,
         };
-        self.request(cx, Lane::Background, Purpose::Reindexed(segment), op);
+        self.io.request(cx, Lane::Background, Purpose::Reindexed(segment), op);
     }
 }

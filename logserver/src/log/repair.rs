@@ -32,11 +32,13 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES};
-use common::{Cx, InjectedBug, Mark, Payload, SegmentId, StreamId};
+use common::{Cx, InjectedBug, Mark, Payload, StreamId};
 
 use super::index::BlockRef;
+use super::io::{Io, Purpose};
 use super::segments::Seal;
-use super::{Log, LogEvent, Phase, Purpose};
+use super::store::Store;
+use super::{Log, LogEvent, Phase};
 
 /// Identifies the repair of one block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -102,6 +104,94 @@ struct Running {
 }
 
 impl RepairsOnDisk {
+    pub(super) fn remove(&mut self, store: &mut Store, id: RepairId) {
+        let repair = self.running.remove(&id).expect("a repair is dropped once");
+        assert_eq!(repair.in_flight, 0, "{id:?} is under way");
+        store.unpin(repair.block.segment);
+    }
+
+    fn begin_pass(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: RepairId, pass: Pass) {
+        let repair = self.running.get_mut(&id).expect("the repair is running");
+        repair.pass = pass;
+        repair.next = repair.start();
+        repair.content = BytesMut::zeroed((repair.end() - repair.start()) as usize);
+        repair.is_edge_lost = false;
+        self.read_on(cx, io, id);
+    }
+
+    /// Reads the next run of the block's pages, one run at a time. A run that fails is retried page by page.
+    pub(super) fn read_on(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: RepairId) {
+        let repair = self.running.get_mut(&id).expect("the repair is running");
+        assert!(
+            repair.in_flight == 0 && repair.next < repair.end(),
+            "{id:?} reads at {}",
+            repair.next
+        );
+        let (offset, bytes) = (repair.next, cx.knobs.read_bytes.min(repair.end() - repair.next));
+        repair.next += bytes;
+        self.read_part(cx, io, id, offset, bytes);
+    }
+
+    fn read_part(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: RepairId, offset: u64, bytes: u64) {
+        let repair = self.running.get_mut(&id).expect("the repair is running");
+        repair.in_flight += 1;
+        let op = DiskOp::Read { file: repair.block.file(), offset, bytes };
+        let purpose = Purpose::Repair { id, op: RepairOp::Read { offset, bytes } };
+        io.request(cx, Lane::Background, purpose, op);
+    }
+
+    fn rewrite(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        store: &mut Store,
+        id: RepairId,
+        body: &Bytes,
+    ) {
+        let repair = self.running.get_mut(&id).expect("the repair is running");
+        let around = repair.around();
+        if repair.around.as_ref() != Some(&around) {
+            return self.end(io, store, id, RepairOutcome::Failed);
+        }
+        let mut content = core::mem::take(&mut repair.content);
+        assert_eq!(content.len() as u64, repair.end() - repair.start(), "whole pages are written");
+        if cx.has_bug(InjectedBug::MendAlone) {
+            content.fill(0);
+        }
+        content[repair.body_range()].copy_from_slice(body);
+        repair.pass = Pass::Writing;
+        repair.in_flight += 1;
+        let op = DiskOp::Write {
+            file: repair.block.file(),
+            offset: repair.start(),
+            data: Payload::from(content.freeze()),
+            durable: true,
+        };
+        io.request(cx, Lane::Background, Purpose::Repair { id, op: RepairOp::Write }, op);
+    }
+
+    pub(super) fn handle_rewritten(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: RepairId) {
+        let repair = self.running.get_mut(&id).expect("the repair is running");
+        assert!(matches!(repair.pass, Pass::Writing), "{id:?} was not written");
+        repair.in_flight -= 1;
+        self.begin_pass(cx, io, id, Pass::Verify);
+    }
+
+    pub(super) fn end(
+        &mut self,
+        io: &mut Io,
+        store: &mut Store,
+        id: RepairId,
+        outcome: RepairOutcome,
+    ) {
+        self.remove(store, id);
+        io.emit(LogEvent::Repair { id, outcome });
+    }
+
+    fn is_sealed(&self, store: &Store, id: RepairId) -> bool {
+        store.segments()[&self.running[&id].block.segment].seal == Seal::Sealed
+    }
+
     pub(super) fn check(&self) {
         for (id, repair) in &self.running {
             let is_idle = matches!(repair.pass, Pass::Idle);
@@ -158,8 +248,8 @@ impl Log {
     /// Starts a repair by rereading a block whose read failed. [`LogEvent::Repair`] reports each outcome. The
     /// segment is kept until the repair ends.
     pub(crate) fn look(&mut self, cx: &mut Cx<'_>, stream: StreamId, block: BlockRef) -> RepairId {
-        assert!(block.version <= self.durable, "I7: {} is being written", block.version);
-        self.hold(block.segment);
+        assert!(block.version <= self.appender.durable(), "I7: {} is being written", block.version);
+        self.store.pin(block.segment);
         let id = RepairId(self.repairs.next);
         self.repairs.next += 1;
         let running = Running {
@@ -173,7 +263,7 @@ impl Log {
             around: None,
         };
         self.repairs.running.insert(id, running);
-        self.begin_pass(cx, id, Pass::Look);
+        self.repairs.begin_pass(cx, &mut self.io, id, Pass::Look);
         id
     }
 
@@ -189,49 +279,17 @@ impl Log {
             repair.stream,
             repair.block.version
         );
-        self.begin_pass(cx, id, Pass::Again(body));
+        self.repairs.begin_pass(cx, &mut self.io, id, Pass::Again(body));
     }
 
     /// Ends a repair and releases its segment. The role calls this if no replica can supply the body.
     pub(crate) fn drop_repair(&mut self, id: RepairId) {
-        let repair = self.repairs.running.remove(&id).expect("a repair is dropped once");
-        assert_eq!(repair.in_flight, 0, "{id:?} is under way");
-        self.unpin_segment(repair.block.segment);
+        self.repairs.remove(&mut self.store, id);
     }
 
     /// The number of running repairs, each of which holds a segment.
     pub(crate) fn repair_count(&self) -> usize {
         self.repairs.count()
-    }
-
-    fn begin_pass(&mut self, cx: &mut Cx<'_>, id: RepairId, pass: Pass) {
-        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
-        repair.pass = pass;
-        repair.next = repair.start();
-        repair.content = BytesMut::zeroed((repair.end() - repair.start()) as usize);
-        repair.is_edge_lost = false;
-        self.read_on(cx, id);
-    }
-
-    /// Reads the next run of the block's pages, one run at a time. A run that fails is retried page by page.
-    fn read_on(&mut self, cx: &mut Cx<'_>, id: RepairId) {
-        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
-        assert!(
-            repair.in_flight == 0 && repair.next < repair.end(),
-            "{id:?} reads at {}",
-            repair.next
-        );
-        let (offset, bytes) = (repair.next, cx.knobs.read_bytes.min(repair.end() - repair.next));
-        repair.next += bytes;
-        self.read_part(cx, id, offset, bytes);
-    }
-
-    fn read_part(&mut self, cx: &mut Cx<'_>, id: RepairId, offset: u64, bytes: u64) {
-        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
-        repair.in_flight += 1;
-        let op = DiskOp::Read { file: repair.block.file(), offset, bytes };
-        let purpose = Purpose::Repair { id, op: RepairOp::Read { offset, bytes } };
-        self.request(cx, Lane::Background, purpose, op);
     }
 
     pub(super) fn handle_recheck(
@@ -252,7 +310,7 @@ impl Log {
             }
             Err(_) if bytes > PAGE_BYTES => {
                 for at in (offset..offset + bytes).step_by(PAGE_BYTES as usize) {
-                    self.read_part(cx, id, at, PAGE_BYTES);
+                    self.repairs.read_part(cx, &mut self.io, id, at, PAGE_BYTES);
                 }
                 return;
             }
@@ -262,7 +320,7 @@ impl Log {
             return;
         }
         if repair.next < repair.end() {
-            return self.read_on(cx, id);
+            return self.repairs.read_on(cx, &mut self.io, id);
         }
         self.end_pass(cx, id);
     }
@@ -272,85 +330,39 @@ impl Log {
         let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
         let is_sound = repair.is_sound();
         match core::mem::replace(&mut repair.pass, Pass::Idle) {
-            Pass::Look | Pass::Again(_) if !is_open => self.end_repair(id, RepairOutcome::Failed),
-            Pass::Look | Pass::Again(_) if is_sound => self.end_repair(id, RepairOutcome::Sound),
-            Pass::Look if repair.is_edge_lost && !self.is_sealed(id) => {
+            Pass::Look | Pass::Again(_) if !is_open => {
+                self.repairs.end(&mut self.io, &mut self.store, id, RepairOutcome::Failed)
+            }
+            Pass::Look | Pass::Again(_) if is_sound => {
+                self.repairs.end(&mut self.io, &mut self.store, id, RepairOutcome::Sound)
+            }
+            Pass::Look if repair.is_edge_lost && !self.repairs.is_sealed(&self.store, id) => {
                 self.close_early(cx, id);
-                self.end_repair(id, RepairOutcome::Unsealed);
+                self.repairs.end(&mut self.io, &mut self.store, id, RepairOutcome::Unsealed);
             }
             Pass::Look => {
                 let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
                 repair.around = Some(repair.around());
                 repair.content = BytesMut::new();
-                self.events.push(LogEvent::Repair { id, outcome: RepairOutcome::Damaged });
+                self.io.emit(LogEvent::Repair { id, outcome: RepairOutcome::Damaged });
             }
-            Pass::Again(body) => self.rewrite(cx, id, &body),
+            Pass::Again(body) => self.repairs.rewrite(cx, &mut self.io, &mut self.store, id, &body),
             Pass::Verify if is_sound || cx.has_bug(InjectedBug::MendUncompared) => {
-                self.end_repair(id, RepairOutcome::Repaired);
+                self.repairs.end(&mut self.io, &mut self.store, id, RepairOutcome::Repaired);
             }
-            Pass::Verify => self.end_repair(id, RepairOutcome::Failed),
+            Pass::Verify => {
+                self.repairs.end(&mut self.io, &mut self.store, id, RepairOutcome::Failed)
+            }
             pass @ (Pass::Idle | Pass::Writing) => panic!("{id:?} reads nothing in {pass:?}"),
         }
-    }
-
-    fn rewrite(&mut self, cx: &mut Cx<'_>, id: RepairId, body: &Bytes) {
-        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
-        let around = repair.around();
-        if repair.around.as_ref() != Some(&around) {
-            return self.end_repair(id, RepairOutcome::Failed);
-        }
-        let mut content = core::mem::take(&mut repair.content);
-        assert_eq!(content.len() as u64, repair.end() - repair.start(), "whole pages are written");
-        if cx.has_bug(InjectedBug::MendAlone) {
-            content.fill(0);
-        }
-        content[repair.body_range()].copy_from_slice(body);
-        repair.pass = Pass::Writing;
-        repair.in_flight += 1;
-        let op = DiskOp::Write {
-            file: repair.block.file(),
-            offset: repair.start(),
-            data: Payload::from(content.freeze()),
-            durable: true,
-        };
-        self.request(cx, Lane::Background, Purpose::Repair { id, op: RepairOp::Write }, op);
-    }
-
-    pub(super) fn handle_rewritten(&mut self, cx: &mut Cx<'_>, id: RepairId) {
-        let repair = self.repairs.running.get_mut(&id).expect("the repair is running");
-        assert!(matches!(repair.pass, Pass::Writing), "{id:?} was not written");
-        repair.in_flight -= 1;
-        self.begin_pass(cx, id, Pass::Verify);
-    }
-
-    fn end_repair(&mut self, id: RepairId, outcome: RepairOutcome) {
-        self.drop_repair(id);
-        self.events.push(LogEvent::Repair { id, outcome });
-    }
-
-    /// Adds a reader to a segment, which prevents recycling the segment or replacing its file.
-    pub(super) fn hold(&mut self, segment: SegmentId) {
-        self.segments.get_mut(&segment).expect("a segment that is read is there").readers += 1;
-    }
-
-    /// Removes a reader that `hold` added.
-    pub(super) fn unpin_segment(&mut self, segment: SegmentId) {
-        let holder = self.segments.get_mut(&segment).expect("a segment with readers stays");
-        assert!(holder.readers > 0, "{segment} has no reader");
-        holder.readers -= 1;
-        self.may_recycle |= holder.readers == 0 && holder.live_streams == 0;
-    }
-
-    fn is_sealed(&self, id: RepairId) -> bool {
-        self.segments[&self.repairs.running[&id].block.segment].seal == Seal::Sealed
     }
 
     /// If the block is in the active segment, closes that segment at the next flush, so that it can be
     /// sealed.
     fn close_early(&mut self, cx: &mut Cx<'_>, id: RepairId) {
         let segment = self.repairs.running[&id].block.segment;
-        if self.active == Some(segment) {
-            let active = self.segments.get_mut(&segment).expect("the active segment is one");
+        if self.appender.active() == Some(segment) {
+            let active = self.store.segment_mut(segment);
             if !core::mem::replace(&mut active.is_closing, true) {
                 cx.mark(Mark::MendRolled);
             }

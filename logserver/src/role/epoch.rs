@@ -181,7 +181,7 @@ impl LogServer {
             let detail = format!("{epoch} has locked this log before it restarted");
             return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
-        self.log.note_member_of(lock.generation);
+        self.log.meta_mut().note_member_of(lock.generation);
         let kept = cx.has_bug(InjectedBug::LockedPush).then(|| self.generation.clone());
         self.begin_takeover(from, epoch, Aim::Lock(lock));
         self.generation = kept.unwrap_or_else(|| self.generation.take());
@@ -253,8 +253,8 @@ impl LogServer {
             generation.plan.recovery_version
         );
         self.log.raise_known_committed(claimed);
-        self.log.note_member_of(serve.plan.epoch);
-        self.log.note_served(cx.wall);
+        self.log.meta_mut().note_member_of(serve.plan.epoch);
+        self.log.meta_mut().note_served(cx.wall);
         self.release_streams(cx, &serve.plan);
         self.ask_for_trims(cx);
         if self.unreadable().is_some() {
@@ -334,7 +334,7 @@ impl LogServer {
         if self.takeover.is_some() {
             self.drop_stuck(cx);
         }
-        if !self.log.is_flushed() || !self.log.is_open() {
+        if !self.log.appender().is_flushed() || !self.log.is_open() {
             return;
         }
         let Some(mut takeover) = self.takeover.take() else { return };
@@ -394,7 +394,7 @@ impl LogServer {
                 self.log.last()
             }
         };
-        self.log.note_skipped(plan, plan.recovery_version);
+        self.log.meta_mut().note_skipped(plan, plan.recovery_version);
         if self.begin_own_epoch(takeover.epoch, begin) {
             cx.mark(Mark::TailDropped);
         }
@@ -408,7 +408,7 @@ impl LogServer {
     fn answer_lock(&mut self, cx: &mut Cx<'_>, epoch: Epoch, lock: Lock, askers: &[Endpoint]) {
         let (durable, last) = (self.log.durable(), self.log.last());
         assert_eq!(durable, last, "I8: {last} was accepted and {durable} is durable");
-        let locked = if self.log.latest_start().0 < lock.generation {
+        let locked = if self.log.meta().latest_start().0 < lock.generation {
             // The server was a member of that generation, but its log has no record of it. The disk was
             // replaced or emptied, so its content is no evidence of which versions were committed.
             cx.mark(Mark::StrangeLogLocked);

@@ -22,7 +22,7 @@ use super::pull::evicted::ArchivedPart;
 use super::repair::follower::Selection;
 use super::{LogServer, request_of};
 use crate::log::LookupId;
-use crate::log::disk_index::Missing;
+use crate::log::store::disk_index::Missing;
 
 /// No further request is suspended while this many lookups are pending. Pulls have their own limit.
 const WAITING_MAX: usize = 128;

@@ -314,7 +314,7 @@ impl LogServer {
     pub fn check_all(&self) {
         self.check();
         self.pulls.check_all(&self.log, self.served_limit());
-        self.log.check_index();
+        self.log.store().check_index();
     }
 
     /// The highest version that consumers may see (I11).
@@ -423,7 +423,7 @@ impl LogServer {
             LogEvent::Damaged => self.handle_damaged(cx),
             LogEvent::Flushed => {
                 if self.serves() {
-                    self.log.note_served(cx.wall);
+                    self.log.meta_mut().note_served(cx.wall);
                 }
                 self.announce_durable(cx);
                 self.use_gap(cx);
@@ -463,7 +463,7 @@ impl LogServer {
         self.trim_sync.is_due = true;
         self.pulls.begin_life(self.log.last());
         self.begin_reload(cx);
-        self.log.load_times(cx, SegmentId::ZERO);
+        self.log.begin_loading_times(cx);
         self.begin_scrub(cx);
         self.handle_evict_timer(cx);
         if cx.knobs.condense_ms > 0 {

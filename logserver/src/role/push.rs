@@ -92,7 +92,7 @@ impl LogServer {
         }
         let epoch = generation.epoch();
         // Check and advance in one step (I2): nothing between here and `accept` can refuse.
-        while self.log.unflushed_bytes() < cx.knobs.unflushed_bytes_max {
+        while self.log.appender().unflushed_bytes() < cx.knobs.unflushed_bytes_max {
             let Some((previous, version, checked)) = generation.chain.take_next() else { break };
             assert!(
                 self.locked <= epoch || cx.has_bug(InjectedBug::LockedPush),

@@ -82,7 +82,7 @@ impl LogServer {
             .filter(|(stream, entry)| entry.trimmed_through() != RELEASED && !is_kept(*stream))
             .map(|(stream, entry)| StreamState {
                 stream,
-                first_offset: entry.next_offset().max(self.log.persisted_first_offset(stream)),
+                first_offset: entry.next_offset().max(self.log.meta().first_offset(stream)),
                 next_offset: entry.next_offset(),
                 trimmed_through: RELEASED,
                 last_version: Version::ZERO,

@@ -93,13 +93,13 @@ impl LogServer {
             known_committed: log.known_committed(),
             served: self.served_limit(),
             state: self.state(),
-            segments: log.segment_count() as u64,
+            segments: log.store().segment_count() as u64,
             spares: log.spare_count() as u64,
             streams: log.index().stream_count() as u64,
-            blocks: log.block_count(),
+            blocks: log.store().block_count(),
             tail_bytes: log.tail().bytes(),
-            index_bytes: log.index_bytes(),
-            unflushed_bytes: log.unflushed_bytes(),
+            index_bytes: log.store().index_bytes(),
+            unflushed_bytes: log.appender().unflushed_bytes(),
             ids: self.ids.count() as u64,
             pulls_waiting: self.pulls.waiting_count() as u64,
             pulls_reading: self.pulls.reading_count() as u64,
@@ -126,7 +126,7 @@ impl LogServer {
         if self.log.state() == LogState::Full {
             waits.push("new commits wait for a trim, or for more room on the disk".to_owned());
         }
-        if self.log.waits_for_segment() {
+        if self.log.appender().waits_for_segment() {
             waits.push("a flush waits for a segment".to_owned());
         }
         let early =

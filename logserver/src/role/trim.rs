@@ -10,11 +10,10 @@ use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Offset, RequestId, Role, StreamId, Version,
 };
 
-use super::LogServer;
-use super::archive;
 use super::lookup::Then;
+use super::{LogServer, archive};
 use crate::format::meta::StreamTrim;
-use crate::log::disk_index::Missing;
+use crate::log::store::disk_index::Missing;
 
 /// The maximum number of trims that wait to be persisted.
 const TRIMS_WAITING_MAX: usize = 16_384;
@@ -161,7 +160,7 @@ impl LogServer {
         stream: StreamId,
         through: Version,
     ) {
-        if let Some(evicted) = self.log.evicted(stream).copied()
+        if let Some(evicted) = self.log.store().evicted(stream).copied()
             && evicted.trim.through < through
             && through < evicted.eviction.last
         {
@@ -242,13 +241,13 @@ impl LogServer {
             if let Some(eviction) = eviction {
                 self.trims.eviction_count -= 1;
                 cx.mark(Mark::Evicted);
-                self.log.evict(eviction);
+                self.log.store_mut().evict(eviction);
                 continue;
             }
             if self.trims.latest.get(&stream).is_some_and(|latest| latest.0 <= persisted) {
                 self.trims.latest.remove(&stream);
             }
-            if self.log.trim(stream, through, first_offset) {
+            if self.log.store_mut().trim(stream, through, first_offset) {
                 cx.note(Note::Trimmed { stream, through, first_offset });
             }
             self.answer_trim(cx, asker, stream, through);
@@ -264,7 +263,7 @@ impl LogServer {
     ) {
         let Some((to, request)) = asker else { return };
         // No trim is recorded for an unknown stream, because a client could name any number of those.
-        let trim = self.log.trim_of(stream);
+        let trim = self.log.store().trim_of(stream);
         let through = trim.map_or(Version::ZERO, |trim| trim.through.max(through));
         let first_offset = trim.map_or(Offset::ZERO, |trim| trim.first_offset);
         cx.send(to, self.epoch(), Trimmed { request, through, first_offset });
@@ -296,8 +295,9 @@ impl LogServer {
         }
         // A history reaches the RV of its switch, which is committed only once that epoch serves (I11).
         let is_ahead = |stream: &StreamId| {
-            let last = self.log.history_of(*stream).and_then(|history| history.last_on_disk());
-            let evicted = self.log.evicted(*stream).map(|of| of.eviction.last);
+            let last =
+                self.log.store().history_of(*stream).and_then(|history| history.last_on_disk());
+            let evicted = self.log.store().evicted(*stream).map(|of| of.eviction.last);
             last.map(|(version, _)| version)
                 .max(evicted)
                 .is_some_and(|last| last > self.served_limit())
@@ -311,11 +311,14 @@ impl LogServer {
     /// The state of a stream, ignoring the versions above the served limit.
     fn state_of(&self, stream: StreamId) -> StreamState {
         let limit = self.served_limit();
-        let trim = self.log.trim_of(stream).unwrap_or(StreamTrim::none(stream));
-        let evicted = self.log.evicted(stream);
+        let trim = self.log.store().trim_of(stream).unwrap_or(StreamTrim::none(stream));
+        let evicted = self.log.store().evicted(stream);
         let start = evicted.map_or(trim, |of| StreamTrim::after(&of.eviction));
-        let (last_version, next_offset) =
-            self.log.last_block(stream, limit).unwrap_or((start.last_gone, start.first_offset));
+        let (last_version, next_offset) = self
+            .log
+            .store()
+            .last_block(stream, limit)
+            .unwrap_or((start.last_gone, start.first_offset));
         StreamState {
             stream,
             first_offset: trim.first_offset,
@@ -330,7 +333,8 @@ impl LogServer {
     pub(super) fn visible_bytes(&self, stream: StreamId) -> u64 {
         let entry = self.log.index().stream(stream);
         let hidden = entry.into_iter().flat_map(|of| of.after(self.served_limit()));
-        self.log.stream_bytes(stream) - hidden.map(|block| u64::from(block.bytes)).sum::<u64>()
+        self.log.store().stream_bytes(stream)
+            - hidden.map(|block| u64::from(block.bytes)).sum::<u64>()
     }
 
     pub(super) fn handle_locate(&mut self, cx: &mut Cx<'_>, from: Endpoint, locate: Locate) {
@@ -342,13 +346,14 @@ impl LogServer {
             return;
         }
         let limit = self.served_limit();
-        let last = match self.log.last_before(stream, place, limit) {
+        let last = match self.log.store().last_before(stream, place, limit) {
             Ok(last) => last,
             Err(missing) => {
                 return self.suspend_request(cx, missing, (from, self.epoch()), locate);
             }
         };
-        let evicted = self.log.evicted(stream).map(|of| (of.eviction.last, of.eviction.end_offset));
+        let evicted =
+            self.log.store().evicted(stream).map(|of| (of.eviction.last, of.eviction.end_offset));
         self.answer_locate(cx, from, locate, last.or(evicted));
     }
 
@@ -365,7 +370,7 @@ impl LogServer {
             return self.refuse(cx, from, request, code, detail);
         }
         let StreamTrim { through: trimmed, first_offset, .. } =
-            self.log.trim_of(stream).unwrap_or(StreamTrim::none(stream));
+            self.log.store().trim_of(stream).unwrap_or(StreamTrim::none(stream));
         let (through, next_offset) =
             last.filter(|last| last.0 > trimmed).unwrap_or((trimmed, first_offset));
         let limit = self.served_limit();

@@ -171,8 +171,9 @@ impl Log {
 
     pub(super) fn open_before(&mut self, cx: &mut Cx<'_>, unreadable: Option<SegmentId>) {
         assert!(matches!(self.phase, Phase::Closed), "a log is opened once");
-        self.phase = Phase::Opening(Box::new(Opening { unreadable, ..Opening::default() }));
-        self.ask(cx, OpenOp::List, DiskOp::List);
+        let mut opening = Opening { unreadable, ..Opening::default() };
+        opening.ask(cx, self, OpenOp::List, DiskOp::List);
+        self.phase = Phase::Opening(Box::new(opening));
     }
 
     fn opening(&mut self) -> &mut Opening {
@@ -182,157 +183,156 @@ impl Log {
         }
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>, op: OpenOp, request: DiskOp) {
-        self.opening().in_flight += 1;
-        self.request(cx, Lane::Background, Purpose::Open(op), request);
-    }
-
-    fn read_page(&mut self, cx: &mut Cx<'_>, op: OpenOp, id: SegmentId, offset: u64, bytes: u64) {
-        let file = self.opening().found[&id].file(id);
-        self.ask(cx, op, DiskOp::Read { file, offset, bytes });
-    }
-
     pub(super) fn handle_open(
         &mut self,
         cx: &mut Cx<'_>,
         op: OpenOp,
         result: Result<DiskOutput, DiskError>,
     ) {
-        self.opening().in_flight -= 1;
-        let Err(Damage { reason, detail }) = self.take_answer(cx, op, result) else { return };
+        // Taken out of the phase for this step, because it changes the rest of the log.
+        let mut opening = core::mem::take(self.opening());
+        opening.in_flight -= 1;
+        let Err(Damage { reason, detail }) = opening.take_answer(cx, self, op, result) else {
+            *self.opening() = opening;
+            return;
+        };
         if reason != "corrupt_log" || !self.may_rebuild {
             return self.end(cx, reason, detail);
         }
-        let Opening { prefix, files, meta_generation_min, .. } = core::mem::take(self.opening());
+        let Opening { prefix, files, meta_generation_min, .. } = opening;
         let meta_generation = meta_generation_min.max(self.meta.persisted());
         let files = files.into_keys().collect();
         self.enter_damaged(Damaged { detail, prefix, files, meta_generation });
     }
 
-    fn take_answer(
-        &mut self,
-        cx: &mut Cx<'_>,
-        op: OpenOp,
-        result: Result<DiskOutput, DiskError>,
-    ) -> Judged<()> {
-        match (op, result) {
-            (OpenOp::List, Ok(DiskOutput::Listing { files, free_bytes })) => {
-                self.files.free_bytes = free_bytes;
-                self.take_listing(cx, &files)
-            }
-            (OpenOp::CreateMeta, Ok(_)) => {
-                self.after_creating(cx);
-                Ok(())
-            }
-            (OpenOp::ReadWitness { page }, result) => {
-                self.take_witness(page, &result.map(data).unwrap_or_default())?;
-                self.after_meta_files(cx)
-            }
-            (OpenOp::Barrier, Ok(_)) => {
-                self.after_barriers(cx);
-                Ok(())
-            }
-            (OpenOp::ReadAgain { id, offset, end }, Ok(output)) => {
-                self.take_again(cx, id, offset, end, data(output));
-                Ok(())
-            }
-            (OpenOp::WriteAgain { id, next, end }, Ok(_)) => {
-                self.after_again(cx, id, next, end);
-                Ok(())
-            }
-            (op @ OpenOp::Barrier, Err(error)) => {
-                Err(Damage { reason: "fsync_failed", detail: format!("{op:?}: {error}") })
-            }
-            (OpenOp::ReadMeta(slot), result) => {
-                // An unreadable slot must count as damaged, not as never written.
-                let found = result.map_or(Bytes::from_static(b"unreadable"), data);
-                self.opening().meta_slots[usize::from(slot)] = found;
-                self.after_meta_files(cx)
-            }
-            (OpenOp::ReadHeader(id), result) => self.take_header(cx, id, result.map(data)),
-            (OpenOp::ReadTrailer(id), result) => self.take_trailer(cx, id, result.map(data)),
-            (OpenOp::ReadFooter(id), result) => self.take_footer(cx, id, result.map(data)),
-            (OpenOp::ReadChunk { id, offset, bytes }, result) => {
-                self.take_chunk(cx, id, offset, bytes, result.map(data))
-            }
-            (op, Ok(output)) => panic!("{op:?} was answered with {output:?}"),
-            (op, Err(DiskError::Full)) => Err(Damage {
-                reason: "disk_full",
-                detail: format!("{op:?}: no space for the first files of a log"),
-            }),
-            (op, Err(error)) => {
-                Err(Damage { reason: "open_failed", detail: format!("{op:?}: {error}") })
-            }
+    /// Finishes opening once the meta and all new footers are durable.
+    pub(super) fn after_sync(&mut self, cx: &mut Cx<'_>) {
+        let Phase::Opening(opening) = &self.phase else { return };
+        let is_persisted = opening.ticket.is_some_and(|ticket| self.meta.persisted() >= ticket);
+        let is_sealing =
+            self.store.segments().log.values().any(|segment| segment.seal == Seal::Sealing);
+        if is_persisted && !is_sealing {
+            self.finish_open(cx);
         }
     }
 
-    fn take_listing(&mut self, cx: &mut Cx<'_>, files: &[(File, u64)]) -> Judged<()> {
-        for (file, bytes) in files {
-            match *file {
-                File::Meta(slot) if slot < 2 => {
-                    let op =
-                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
-                    self.ask(cx, OpenOp::ReadMeta(slot), op);
-                }
-                File::WITNESS => {
-                    for page in 0..2 {
-                        let op = DiskOp::Read {
-                            file: *file,
-                            offset: page * PAGE_BYTES,
-                            bytes: PAGE_BYTES,
-                        };
-                        self.ask(cx, OpenOp::ReadWitness { page }, op);
-                    }
-                }
-                File::Meta(_) => {}
-                File::Spare(number) => {
-                    self.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
-                }
-                File::Segment(id) => self.find_segment(id, Edition::FIRST, *bytes),
-                File::Condensed(id) => self.find_segment(id, Edition::COMPACTED, *bytes),
-                File::Recondensed(id) => self.find_segment(id, Edition::RECOMPACTED, *bytes),
+    fn finish_open(&mut self, cx: &mut Cx<'_>) {
+        let opening = core::mem::take(self.opening());
+        self.phase = Phase::Open;
+        assert_eq!(self.appender.durable(), self.appender.last(), "what was found is durable");
+        for (id, found) in &opening.found {
+            if self.store.segments().get(id).is_some() {
+                continue;
+            }
+            if id.is_history() {
+                self.store.remove_later(found.file(*id));
+                continue;
+            }
+            // A used file must not become a spare. Its id is assigned again if no higher one remains, and if
+            // the spare then got that id, its stale contents would look valid.
+            if opening.used.contains(id) {
+                self.files.remove(cx, &mut self.io, found.file(*id));
+            } else {
+                self.files.retire(cx, &mut self.io, found.file(*id), found.file_bytes);
             }
         }
-        self.opening().files = files.iter().copied().collect();
-        self.after_meta_files(cx)
+        for (file, bytes) in &opening.files {
+            if matches!(file, File::Spare(_)) && *bytes != cx.knobs.segment_bytes {
+                self.files.remove(cx, &mut self.io, *file);
+            }
+        }
+        for file in &opening.superseded {
+            self.files.remove(cx, &mut self.io, *file);
+        }
+        self.files.remove_spares_above(
+            cx,
+            &mut self.io,
+            cx.knobs.spare_segments + cx.knobs.spare_segments_max,
+        );
+        // Repeat the notes of released streams: a crash may have come between a release and its note.
+        for trim in self.meta.trims().filter(|trim| trim.through == RELEASED) {
+            let (stream, first_offset) = (trim.stream, trim.first_offset);
+            cx.note(Note::Trimmed { stream, through: RELEASED, first_offset });
+        }
+        cx.note(Note::Opened {
+            durable: self.appender.durable(),
+            torn_frames: u32::try_from(opening.torn_frames).unwrap_or(u32::MAX),
+            segments: u32::try_from(self.store.segment_count()).unwrap_or(u32::MAX),
+        });
+        self.io.emit(LogEvent::Opened);
+    }
+}
+
+impl Opening {
+    /// Seals the committed segments that lack a footer, and writes the next meta generation. That write also
+    /// clears the mark of a clean shutdown, because the log may change from now on.
+    fn after_barriers(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
+        if self.in_flight > 0 {
+            return;
+        }
+        log.seal_closed(cx, SegmentId::ZERO);
+        log.meta.mark_unclean();
+        let ticket = log.meta.touch(true);
+        self.ticket = Some(ticket);
+        log.meta.write(cx, &mut log.io);
     }
 
-    /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
-    /// compacted files exist, either will do, because each has all live blocks.
-    fn find_segment(&mut self, id: SegmentId, edition: Edition, file_bytes: u64) {
-        if id.is_history() {
-            self.history.last_id = self.history.last_id.max(id);
-        } else {
-            self.files.found_id(id);
-        }
-        let found = Found { file_bytes, edition, ..Found::default() };
-        if let Some(old) = self.opening().found.insert(id, found) {
-            self.opening().superseded.push(old.file(id));
+    fn after_creating(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
+        if self.in_flight == 0 {
+            self.sync_what_was_found(cx, log);
         }
     }
 
-    fn after_meta_files(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
-        let opening = self.opening();
-        if opening.in_flight > 0 {
+    fn create_missing_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        // These files grow by writes, so that an existing log opens at its quota.
+        let bytes = if log.store.segments().log.is_empty() { PAGE_BYTES } else { 0 };
+        for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
+            if !self.files.contains_key(&file) {
+                self.ask(cx, log, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
+            }
+        }
+        self.after_creating(cx, log);
+        Ok(())
+    }
+
+    fn after_segments(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        if let Some(last) = log.meta.clean_shutdown()
+            && last != log.appender.tip().sequence
+        {
+            let found = log.appender.tip().sequence;
+            return corrupt(format!("the log was closed in order at {last} and ends at {found}"));
+        }
+        log.appender.finish_restoring(&log.meta);
+        if log.appender.known_committed() > log.appender.last() {
+            let (committed, last) = (log.appender.known_committed(), log.appender.last());
+            return corrupt(format!("{committed} was committed and the log ends at {last}"));
+        }
+        self.judge_end(log)?;
+        self.next_history_file(cx, log)
+    }
+
+    fn after_meta_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        if self.in_flight > 0 {
             return Ok(());
         }
-        let slots = opening.meta_slots.clone();
+        let slots = self.meta_slots.clone();
         for (slot, bytes) in (0..).zip(&slots) {
             if let Err(MetaError::Flaw(Flaw::Format { found })) = Meta::decode(bytes) {
                 return unknown_format(File::Meta(slot), found);
             }
         }
-        let has_segments = !opening.found.is_empty();
-        let has_files = (0..2).any(|slot| opening.files.contains_key(&File::Meta(slot)));
-        self.opening().meta_flaw = match choose(&slots[0], &slots[1]) {
-            MetaChoice::Found { meta, .. } if meta.node != self.node => {
-                let detail = format!("the directory is {}'s, this is {}", meta.node, self.node);
+        let has_segments = !self.found.is_empty();
+        let has_files = (0..2).any(|slot| self.files.contains_key(&File::Meta(slot)));
+        self.meta_flaw = match choose(&slots[0], &slots[1]) {
+            MetaChoice::Found { meta, .. } if meta.node != log.store.node() => {
+                let detail =
+                    format!("the directory is {}'s, this is {}", meta.node, log.store.node());
                 return Err(Damage { reason: "foreign_log", detail });
             }
             MetaChoice::Found { meta, .. } => {
                 let (manifest, history) = extensions_of(&meta, [&slots[0], &slots[1]]);
-                self.opening().has_manifest = manifest.is_some();
-                self.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
+                self.has_manifest = manifest.is_some();
+                log.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
                 None
             }
             MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,
@@ -347,115 +347,134 @@ impl Log {
                 Some(format!("both meta slots are damaged: {zero}; {one}"))
             }
         };
-        self.meta.trims().for_each(|trim| self.index.restore_trim(trim));
-        self.evictions = self.meta.history.evictions.clone();
-        let opening = self.opening();
-        opening.edges = opening.found.keys().copied().collect();
-        self.read_edges(cx)
+        log.store.restore_trims(&log.meta);
+        self.edges = self.found.keys().copied().collect();
+        self.read_edges(cx, log)
     }
 
-    fn after_segments(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
-        if let Some(last) = self.meta.clean_shutdown()
-            && last != self.tip.sequence
-        {
-            let found = self.tip.sequence;
-            return corrupt(format!("the log was closed in order at {last} and ends at {found}"));
+    /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
+    /// compacted files exist, either will do, because each has all live blocks.
+    fn find_segment(&mut self, log: &mut Log, id: SegmentId, edition: Edition, file_bytes: u64) {
+        if id.is_history() {
+            log.store.reserve_history_id(id);
+        } else {
+            log.files.found_id(id);
         }
-        // The latest epoch recruited this server but left no frame, so the log ends where that epoch began.
-        let latest = self.meta.epochs().last().copied();
-        if let Some(start) = latest.filter(|start| start.epoch > self.tip.epoch) {
-            self.last = start.previous_version;
+        let found = Found { file_bytes, edition, ..Found::default() };
+        if let Some(old) = self.found.insert(id, found) {
+            self.superseded.push(old.file(id));
         }
-        self.durable_sequence = self.tip.sequence;
-        self.durable = self.last;
-        if self.known_committed > self.last {
-            let (committed, last) = (self.known_committed, self.last);
-            return corrupt(format!("{committed} was committed and the log ends at {last}"));
-        }
-        self.judge_end()?;
-        self.next_history_file(cx)
     }
 
-    fn create_missing_files(&mut self, cx: &mut Cx<'_>) -> Judged<()> {
-        // These files grow by writes, so that an existing log opens at its quota.
-        let bytes = if self.segments.log.is_empty() { PAGE_BYTES } else { 0 };
-        for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
-            if !self.opening().files.contains_key(&file) {
-                self.ask(cx, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
+    fn take_listing(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        files: &[(File, u64)],
+    ) -> Judged<()> {
+        for (file, bytes) in files {
+            match *file {
+                File::Meta(slot) if slot < 2 => {
+                    let op =
+                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
+                    self.ask(cx, log, OpenOp::ReadMeta(slot), op);
+                }
+                File::WITNESS => {
+                    for page in 0..2 {
+                        let op = DiskOp::Read {
+                            file: *file,
+                            offset: page * PAGE_BYTES,
+                            bytes: PAGE_BYTES,
+                        };
+                        self.ask(cx, log, OpenOp::ReadWitness { page }, op);
+                    }
+                }
+                File::Meta(_) => {}
+                File::Spare(number) => {
+                    log.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
+                }
+                File::Segment(id) => self.find_segment(log, id, Edition::FIRST, *bytes),
+                File::Condensed(id) => self.find_segment(log, id, Edition::COMPACTED, *bytes),
+                File::Recondensed(id) => self.find_segment(log, id, Edition::RECOMPACTED, *bytes),
             }
         }
-        self.after_creating(cx);
-        Ok(())
+        self.files = files.iter().copied().collect();
+        self.after_meta_files(cx, log)
     }
 
-    fn after_creating(&mut self, cx: &mut Cx<'_>) {
-        if self.opening().in_flight == 0 {
-            self.sync_what_was_found(cx);
+    fn take_answer(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        op: OpenOp,
+        result: Result<DiskOutput, DiskError>,
+    ) -> Judged<()> {
+        match (op, result) {
+            (OpenOp::List, Ok(DiskOutput::Listing { files, free_bytes })) => {
+                log.files.set_free_bytes(free_bytes);
+                self.take_listing(cx, log, &files)
+            }
+            (OpenOp::CreateMeta, Ok(_)) => {
+                self.after_creating(cx, log);
+                Ok(())
+            }
+            (OpenOp::ReadWitness { page }, result) => {
+                self.take_witness(log, page, &result.map(data).unwrap_or_default())?;
+                self.after_meta_files(cx, log)
+            }
+            (OpenOp::Barrier, Ok(_)) => {
+                self.after_barriers(cx, log);
+                Ok(())
+            }
+            (OpenOp::ReadAgain { id, offset, end }, Ok(output)) => {
+                self.take_again(cx, log, id, offset, end, data(output));
+                Ok(())
+            }
+            (OpenOp::WriteAgain { id, next, end }, Ok(_)) => {
+                self.after_again(cx, log, id, next, end);
+                Ok(())
+            }
+            (op @ OpenOp::Barrier, Err(error)) => {
+                Err(Damage { reason: "fsync_failed", detail: format!("{op:?}: {error}") })
+            }
+            (OpenOp::ReadMeta(slot), result) => {
+                // An unreadable slot must count as damaged, not as never written.
+                let found = result.map_or(Bytes::from_static(b"unreadable"), data);
+                self.meta_slots[usize::from(slot)] = found;
+                self.after_meta_files(cx, log)
+            }
+            (OpenOp::ReadHeader(id), result) => self.take_header(cx, log, id, result.map(data)),
+            (OpenOp::ReadTrailer(id), result) => self.take_trailer(cx, log, id, result.map(data)),
+            (OpenOp::ReadFooter(id), result) => self.take_footer(cx, log, id, result.map(data)),
+            (OpenOp::ReadChunk { id, offset, bytes }, result) => {
+                self.take_chunk(cx, log, id, offset, bytes, result.map(data))
+            }
+            (op, Ok(output)) => panic!("{op:?} was answered with {output:?}"),
+            (op, Err(DiskError::Full)) => Err(Damage {
+                reason: "disk_full",
+                detail: format!("{op:?}: no space for the first files of a log"),
+            }),
+            (op, Err(error)) => {
+                Err(Damage { reason: "open_failed", detail: format!("{op:?}: {error}") })
+            }
         }
     }
 
-    /// Seals the committed segments that lack a footer, and writes the next meta generation. That write also
-    /// clears the mark of a clean shutdown, because the log may change from now on.
-    fn after_barriers(&mut self, cx: &mut Cx<'_>) {
-        if self.opening().in_flight > 0 {
-            return;
-        }
-        self.seal_closed(cx, SegmentId::ZERO);
-        self.meta.mark_unclean();
-        let ticket = self.meta.touch(true);
-        self.opening().ticket = Some(ticket);
-        self.write_meta(cx);
+    fn read_page(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        op: OpenOp,
+        id: SegmentId,
+        offset: u64,
+        bytes: u64,
+    ) {
+        let file = self.found[&id].file(id);
+        self.ask(cx, log, op, DiskOp::Read { file, offset, bytes });
     }
 
-    /// Finishes opening once the meta and all new footers are durable.
-    pub(super) fn after_sync(&mut self, cx: &mut Cx<'_>) {
-        let Phase::Opening(opening) = &self.phase else { return };
-        let is_persisted = opening.ticket.is_some_and(|ticket| self.meta.persisted() >= ticket);
-        let is_sealing = self.segments.log.values().any(|segment| segment.seal == Seal::Sealing);
-        if is_persisted && !is_sealing {
-            self.finish_open(cx);
-        }
-    }
-
-    fn finish_open(&mut self, cx: &mut Cx<'_>) {
-        let opening = core::mem::take(self.opening());
-        self.phase = Phase::Open;
-        assert_eq!(self.durable, self.last, "what was found is durable");
-        for (id, found) in &opening.found {
-            if self.segments.get(id).is_some() {
-                continue;
-            }
-            if id.is_history() {
-                self.history.unused.push(found.file(*id));
-                continue;
-            }
-            // A used file must not become a spare. Its id is assigned again if no higher one remains, and if
-            // the spare then got that id, its stale contents would look valid.
-            if opening.used.contains(id) {
-                self.remove_segment(cx, found.file(*id));
-            } else {
-                self.retire(cx, found.file(*id), found.file_bytes);
-            }
-        }
-        for (file, bytes) in &opening.files {
-            if matches!(file, File::Spare(_)) && *bytes != cx.knobs.segment_bytes {
-                self.remove_segment(cx, *file);
-            }
-        }
-        for file in &opening.superseded {
-            self.remove_segment(cx, *file);
-        }
-        self.remove_spares_above(cx, cx.knobs.spare_segments + cx.knobs.spare_segments_max);
-        // Repeat the notes of released streams: a crash may have come between a release and its note.
-        for trim in self.meta.trims().filter(|trim| trim.through == RELEASED) {
-            let (stream, first_offset) = (trim.stream, trim.first_offset);
-            cx.note(Note::Trimmed { stream, through: RELEASED, first_offset });
-        }
-        cx.note(Note::Opened {
-            durable: self.durable,
-            torn_frames: u32::try_from(opening.torn_frames).unwrap_or(u32::MAX),
-            segments: u32::try_from(self.segment_count()).unwrap_or(u32::MAX),
-        });
-        self.events.push(LogEvent::Opened);
+    fn ask(&mut self, cx: &mut Cx<'_>, log: &mut Log, op: OpenOp, request: DiskOp) {
+        self.in_flight += 1;
+        log.io.request(cx, Lane::Background, Purpose::Open(op), request);
     }
 }

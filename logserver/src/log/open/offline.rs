@@ -59,14 +59,14 @@ pub fn open_read_only(path: &Path, node: NodeId) -> Result<LogSummary, Halt> {
         let result = result.map_err(|error| DiskError::Io { detail: error.to_string() });
         log.handle_disk(&mut cx, DiskCompletion { id: request.id, result });
     }
-    let (epoch, epoch_start) = log.latest_start();
+    let (epoch, epoch_start) = log.meta().latest_start();
     Ok(LogSummary {
         last: log.last(),
         known_committed: log.known_committed(),
         locked: log.locked(),
         epoch,
         epoch_start,
-        member_of: log.member_of(),
+        member_of: log.meta().member_of(),
     })
 }
 

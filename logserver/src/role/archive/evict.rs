@@ -27,17 +27,27 @@ impl LogServer {
             return;
         }
         if cx.knobs.plants.is_active_in_log(LogBug::EvictedUnarchived) {
-            let evictions =
-                self.log.plan_evictions(budget_bytes, Version::MAX, &self.archive.declined);
+            let evictions = self.log.store().plan_evictions(
+                budget_bytes,
+                Version::MAX,
+                &self.archive.declined,
+                self.log.state(),
+            );
             return self.begin_evictions(Version::ZERO, evictions);
         }
         let archive = &mut self.archive;
-        let evictions = self.log.plan_evictions(budget_bytes, archive.archived, &archive.declined);
+        let evictions = self.log.store().plan_evictions(
+            budget_bytes,
+            archive.archived,
+            &archive.declined,
+            self.log.state(),
+        );
         if evictions.is_empty() {
             archive.declined.clear();
         }
         archive.planned = evictions.iter().map(|eviction| eviction.stream).collect();
-        let with_start = |eviction: Eviction| (self.log.freed_through(eviction.stream), eviction);
+        let with_start =
+            |eviction: Eviction| (self.log.store().freed_through(eviction.stream), eviction);
         // The response to an empty list still has the archived version.
         self.ask_archive(
             cx,
@@ -51,7 +61,7 @@ impl LogServer {
         self.archive.declined.append(&mut self.archive.planned);
         for eviction in evictions {
             self.archive.declined.remove(&eviction.stream);
-            if self.may_evict() && eviction.last > self.log.freed_through(eviction.stream) {
+            if self.may_evict() && eviction.last > self.log.store().freed_through(eviction.stream) {
                 let ticket = self.log.persist_eviction(eviction);
                 self.trims.push_eviction(ticket, eviction);
             }
@@ -60,7 +70,7 @@ impl LogServer {
 
     /// The streams of a switch may still be detached again, with their history.
     fn may_evict(&self) -> bool {
-        let is_attached = self.log.inbound().is_some_and(|of| of.is_attached);
+        let is_attached = self.log.meta().inbound().is_some_and(|of| of.is_attached);
         self.log.is_open() && !self.log.is_stopping() && !is_attached
     }
 }

@@ -174,9 +174,9 @@ impl LogServer {
     #[must_use]
     pub fn eviction_status(&self) -> EvictionStatus {
         EvictionStatus {
-            local_bytes: self.log.file_bytes(),
-            evicted_bytes: self.log.evicted_bytes(),
-            newest: self.log.newest_eviction(),
+            local_bytes: self.log.store().file_bytes(),
+            evicted_bytes: self.log.store().evicted_bytes(),
+            newest: self.log.store().newest_eviction(),
         }
     }
 

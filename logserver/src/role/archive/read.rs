@@ -14,6 +14,7 @@ impl LogServer {
         let CopiedTrim { stream, through, first_offset } = trim;
         let (code, detail) = match self
             .log
+            .store()
             .trim_of(stream)
             .filter(|own| own.first_offset >= first_offset)
         {
@@ -39,7 +40,7 @@ impl LogServer {
         from: Endpoint,
         locate: Locate,
     ) -> bool {
-        let Some(evicted) = self.log.evicted(locate.stream).copied() else { return false };
+        let Some(evicted) = self.log.store().evicted(locate.stream).copied() else { return false };
         let place = match locate.place {
             Place::Time(time) if time <= evicted.eviction.commit_time => locate.place,
             Place::Offset(offset) if offset < evicted.eviction.end_offset => locate.place,

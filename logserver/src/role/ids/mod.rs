@@ -34,8 +34,8 @@ use self::scopes::Scopes;
 use super::lookup::Then;
 use super::repair::block::Finder;
 use super::{FINDS, LogServer};
-use crate::log::disk_index::Found;
 use crate::log::index::BlockRef;
+use crate::log::store::disk_index::Found;
 use crate::log::{ReadFailure, ReadId};
 
 /// Bytes of a section's entry in a record's value.
@@ -231,7 +231,7 @@ impl LogServer {
         let Some(version) = self.ids.find(from, find.id, through) else {
             return self.tell_found(cx, from, find, None, through);
         };
-        let block = match self.log.block(StreamId::IDS, version) {
+        let block = match self.log.store().block(StreamId::IDS, version) {
             Ok(Some(block)) => block,
             Ok(None) => return self.tell_found(cx, from, find, None, through),
             Err(missing) => return self.suspend_request(cx, missing, (from, self.epoch()), find),
@@ -305,7 +305,7 @@ impl LogServer {
             named.push((StreamId(stream), ordinal));
         }
         let streams: Vec<StreamId> = named.iter().map(|(stream, _)| *stream).collect();
-        let blocks = self.log.blocks_at(block.version, &streams)?;
+        let blocks = self.log.store().blocks_at(block.version, &streams)?;
         let sections = named.into_iter().zip(blocks).map(|((stream, ordinal), records)| {
             let base_offset = records.map(|records| records.base_offset.plus(u64::from(ordinal)));
             FoundSection { stream, base_offset }
@@ -326,7 +326,7 @@ impl LogServer {
         through: Version,
     ) {
         let scope = self.ids.scope_of(to, id);
-        let expired = self.ids.trimmed_through.max(self.log.trimmed_through(StreamId::IDS));
+        let expired = self.ids.trimmed_through.max(self.log.store().trimmed_through(StreamId::IDS));
         let (unread, evicted) = (self.ids.forgotten_through, self.ids.known.evicted_through(scope));
         if found.is_none() && scope.is_application && evicted > expired {
             let detail = format!(
@@ -347,7 +347,7 @@ impl LogServer {
     /// Forgets the expired ids and trims their stream, so that their segments can be recycled.
     pub(super) fn forget_old_ids(&mut self, cx: &mut Cx<'_>, limit: Version) {
         let life = cx.knobs.id_life_versions;
-        let through = self.log.versions_before(limit, life);
+        let through = self.log.meta().versions_before(limit, life);
         if through.0 < self.ids.trimmed_through.0 + life / TRIMS_A_LIFE {
             return;
         }

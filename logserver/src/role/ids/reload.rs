@@ -119,8 +119,8 @@ impl LogServer {
         if cx.has_bug(InjectedBug::IdsLost) {
             return;
         }
-        let last = self.log.last_block(StreamId::IDS, self.log.last());
-        self.ids.reload.after = self.log.trimmed_through(StreamId::IDS);
+        let last = self.log.store().last_block(StreamId::IDS, self.log.last());
+        self.ids.reload.after = self.log.store().trimmed_through(StreamId::IDS);
         self.ids.reload.through = last.map_or(Version::ZERO, |(version, _)| version);
         self.reload_more(cx);
     }
@@ -137,7 +137,7 @@ impl LogServer {
         assert!(!matches!(self.ids.reload.step, Step::Reading(..)), "one read at a time");
         while let Some((after, through)) = self.ids.reload.left() {
             // Some blocks may have been trimmed meanwhile.
-            let after = after.max(self.log.trimmed_through(StreamId::IDS));
+            let after = after.max(self.log.store().trimmed_through(StreamId::IDS));
             let found = gather(&self.log, &[StreamId::IDS], after, through, cx.knobs.read_bytes);
             let mut found = match found {
                 Ok(found) => found,
@@ -174,7 +174,7 @@ impl LogServer {
                 for (block, body) in blocks.iter().zip(bodies) {
                     // The block may have been trimmed, dropped or skipped during the read.
                     let is_retained = block.version > self.ids.reload.after;
-                    if is_retained && self.log.is_retained(StreamId::IDS, block) {
+                    if is_retained && self.log.store().is_retained(StreamId::IDS, block) {
                         self.ids.enter(cx, block.version, &body);
                     }
                 }
@@ -212,7 +212,7 @@ impl LogServer {
 
     /// Handles a segment whose index is unreadable, so that its id blocks cannot be located.
     pub(in crate::role) fn reload_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
-        let end = self.log.end_of_segment(segment);
+        let end = self.log.store().end_of_segment(segment);
         self.reload_later(cx, end.unwrap_or(self.ids.reload.through));
     }
 

@@ -14,8 +14,8 @@ use super::ahead::Read;
 use super::gather::Gathered;
 use super::{READING_WITH_ARCHIVE_MAX, Reading, Wanted, bytes_max_of};
 use crate::log::Edition;
-use crate::log::disk_index::Found;
 use crate::log::index::BlockRef;
+use crate::log::store::disk_index::Found;
 use crate::role::{self, LogServer, lookup};
 
 /// The evicted streams of a pull, ascending, each with its last evicted version.
@@ -34,17 +34,17 @@ impl LogServer {
     /// Whether the next blocks of a pull are not all on the disk.
     pub(super) fn needs_archive(&self, pull: &Pull) -> bool {
         pull.after < self.served_limit()
-            && self.log.evicted_after(&pull.streams, pull.after).next().is_some()
+            && self.log.store().evicted_after(&pull.streams, pull.after).next().is_some()
     }
 
     pub(super) fn pull_from_archive(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
-        let evictions = Vec::from_iter(self.log.evicted_after(&pull.streams, pull.after));
+        let evictions = Vec::from_iter(self.log.store().evicted_after(&pull.streams, pull.after));
         let newest = evictions.iter().max_by_key(|eviction| eviction.last);
         let newest = newest.expect("the pull needs the archive");
         let ends = Vec::from_iter(evictions.iter().map(|evicted| (evicted.stream, evicted.last)));
         // The pull has missed nothing through a stream's trim, but the archive cannot tell.
         let starts =
-            ends.iter().map(|(id, _)| (*id, pull.after.max(self.log.trimmed_through(*id))));
+            ends.iter().map(|(id, _)| (*id, pull.after.max(self.log.store().trimmed_through(*id))));
         let through = newest.last.min(self.served_limit());
         // Archived blocks beyond the disk's part would be read in vain.
         let through =
@@ -65,10 +65,11 @@ impl LogServer {
         part: ArchivedPart,
     ) {
         // The disk must still have all that the archive was not asked for.
-        let has_evicted_more = (self.log.evicted_after(&pull.streams, pull.after))
+        let has_evicted_more = (self.log.store().evicted_after(&pull.streams, pull.after))
             .any(|evicted| end_of(&part.ends, evicted.stream) < evicted.last.min(part.through));
         // A stream may have moved away, and returned from a replica that evicts less.
-        let has_regained = part.ends.iter().any(|(id, end)| self.log.freed_through(*id) < *end);
+        let has_regained =
+            part.ends.iter().any(|(id, end)| self.log.store().freed_through(*id) < *end);
         if has_evicted_more
             || has_regained
             || part.through > self.served_limit()

@@ -14,10 +14,9 @@ use bytes::Bytes;
 use common::message::PulledVersion;
 use common::{StreamId, TimeRange, Version};
 
-use crate::log::Log;
-use crate::log::disk_index::{Found, Part};
 use crate::log::index::BlockRef;
-use crate::log::{is_near, read_bytes};
+use crate::log::store::disk_index::{Found, Part};
+use crate::log::{Log, is_near, read_bytes};
 
 /// The versions and blocks of a response, without their bodies.
 #[derive(Clone, Debug, Default)]
@@ -163,7 +162,7 @@ pub(in crate::role) fn gather(
     let in_memory =
         |stream: &StreamId| Some((*stream, log.index().stream(*stream)?.after(after).copied()));
     let Some(Part { mut blocks, resident, through }) =
-        log.on_disk_after(streams, after, bytes_max)?
+        log.store().on_disk_after(streams, after, bytes_max)?
     else {
         return Ok(merge(streams.iter().filter_map(in_memory), after, limit, bytes_max));
     };
@@ -188,7 +187,7 @@ pub(in crate::role) fn gather_within(
     bytes_max: u64,
     range: TimeRange,
 ) -> Found<Gathered> {
-    let next = log.candidates(streams, after, range);
+    let next = log.store().candidates(streams, after, range);
     let through = next.through.min(limit).max(after);
     if next.streams.is_empty() || next.after >= through {
         return Ok(Gathered { through, ..Gathered::default() });

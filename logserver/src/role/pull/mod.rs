@@ -46,9 +46,8 @@ use self::waiters::{PullId, WaitersByStream};
 use super::lookup::Then;
 use super::repair::block::Finder;
 use super::{LogServer, NEWS, PULLS};
-use crate::log::Log;
-use crate::log::disk_index::Found;
-use crate::log::{ReadFailure, ReadId};
+use crate::log::store::disk_index::Found;
+use crate::log::{Log, ReadFailure, ReadId};
 
 /// Responses of this size or more are announced. On a slow link the client would otherwise repeat its
 /// request.
@@ -324,7 +323,7 @@ impl Pulls {
         let limit = self.told.unwrap_or(limit);
         for Pull { streams, after, .. } in self.waiting.values().map(|waiting| &waiting.pull) {
             let in_log = |stream| Some(log.index().stream(stream)?.after(*after).next()?.version);
-            let in_history = |stream| Some(log.history_of(stream)?.last_on_disk()?.0);
+            let in_history = |stream| Some(log.store().history_of(stream)?.last_on_disk()?.0);
             let versions = streams.iter().flat_map(|stream| [in_log(*stream), in_history(*stream)]);
             let missed = versions.flatten().find(|version| after < version && *version <= limit);
             assert!(
@@ -391,7 +390,8 @@ impl LogServer {
         for stream in &pull.streams {
             // A trim may reach past the last record that it removed. A pull from between the two has missed
             // no record.
-            if let Some(trim) = self.log.trim_of(*stream).filter(|trim| pull.after < trim.last_gone)
+            if let Some(trim) =
+                self.log.store().trim_of(*stream).filter(|trim| pull.after < trim.last_gone)
             {
                 let trimmed = trim.through;
                 return Err((Code::Trimmed, format!("{stream} is trimmed through {trimmed}")));
@@ -407,7 +407,8 @@ impl LogServer {
         if pull.wants_to_know_of(limit) {
             return true;
         }
-        if self.log.has_on_disk_after(&pull.streams, pull.after) || self.needs_archive(pull) {
+        if self.log.store().has_on_disk_after(&pull.streams, pull.after) || self.needs_archive(pull)
+        {
             return true;
         }
         let news = |stream: &StreamId| {
@@ -695,7 +696,7 @@ impl LogServer {
     /// Serves the waiting pulls that have new records or have reached their `want`.
     pub(super) fn handle_news_timer(&mut self, cx: &mut Cx<'_>) {
         let limit = self.served_limit();
-        for (id, news) in self.pulls.woken(limit, self.log.newest_history()) {
+        for (id, news) in self.pulls.woken(limit, self.log.store().newest_history()) {
             let Some(Waiting { pull, .. }) = self.pulls.waiting.get(&id) else { continue };
             if let Some(answer) = self.plan_news(cx, pull, &news, limit) {
                 if answer.blocks.is_empty() && !pull.wants_to_know_of(limit) {

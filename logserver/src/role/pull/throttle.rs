@@ -172,7 +172,7 @@ impl LogServer {
     /// Whether the next block of any of the pull's streams is no longer in the tail.
     fn is_behind(&self, pull: &Pull) -> bool {
         let (index, tail, limit) = (self.log.index(), self.log.tail(), self.served_limit());
-        let is_on_disk = self.log.has_on_disk_after(&pull.streams, pull.after);
+        let is_on_disk = self.log.store().has_on_disk_after(&pull.streams, pull.after);
         is_on_disk
             || self.needs_archive(pull)
             || pull.streams.iter().any(|stream| {

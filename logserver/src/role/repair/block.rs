@@ -241,7 +241,7 @@ impl LogServer {
         for failure in failures {
             let (stream, block) = (failure.stream, failure.block);
             let place = (stream, block.version);
-            if !self.log.is_live(stream, &block) {
+            if !self.log.store().is_live(stream, &block) {
                 continue;
             }
             let is_known = self.repairs.corrupt_blocks.contains_key(&place);
@@ -320,7 +320,7 @@ impl LogServer {
     fn begin_repair(&mut self, cx: &mut Cx<'_>, (stream, version): Place) {
         let place = (stream, version);
         let corrupt_block = &self.repairs.corrupt_blocks[&place];
-        if !self.log.is_live(stream, &corrupt_block.block) {
+        if !self.log.store().is_live(stream, &corrupt_block.block) {
             return self.heal(cx, place);
         }
         let is_durable = version <= self.log.durable();
@@ -546,7 +546,7 @@ impl LogServer {
         let FetchBlock { number, stream, version } = fetch;
         // I11: a recovery may still drop versions above the served limit, on either server.
         let is_committed = version <= self.served_limit();
-        let mut block = match self.log.block(stream, version) {
+        let mut block = match self.log.store().block(stream, version) {
             Ok(block) => block.filter(|_| is_committed),
             Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),
         };
@@ -555,7 +555,7 @@ impl LogServer {
             block = other.copied().filter(|other| other.version <= self.served_limit()).or(block);
         }
         let Some(block) = block else {
-            let here = self.log.trimmed_through(stream);
+            let here = self.log.store().trimmed_through(stream);
             let trimmed_through =
                 if (version..RELEASED).contains(&here) { here } else { Version::ZERO };
             let none = FetchedBlock { number, version, trimmed_through, ..nothing() };

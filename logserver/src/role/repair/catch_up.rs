@@ -100,19 +100,20 @@ impl LogServer {
         // A takeover of an older epoch belongs to a leader that has been replaced.
         self.takeover.take_if(|takeover| takeover.epoch() < epoch);
         self.drop_stuck(cx);
-        if !self.log.is_flushed() || self.takeover.is_some() {
+        if !self.log.appender().is_flushed() || self.takeover.is_some() {
             return;
         }
         (self.generation, self.moves.copier) = (None, None);
         // An emptied log that was locked before its node's removal has only that membership to discard.
-        let was_removed = catch_up.present_in == Epoch::ZERO && self.log.member_of() > Epoch::ZERO;
+        let was_removed =
+            catch_up.present_in == Epoch::ZERO && self.log.meta().member_of() > Epoch::ZERO;
         if (self.log.epoch() != Epoch::ZERO || was_removed) && self.is_obsolete(cx, plan) {
             return self.begin_planned_rebuild(cx, catch_up);
         }
         self.rebuild = None;
         let log_epoch = if self.log.epoch() <= published { published } else { epoch };
         let certain = self.certain(cx, catch_up, log_epoch);
-        let (committed, member_of) = (self.log.known_committed(), self.log.member_of());
+        let (committed, member_of) = (self.log.known_committed(), self.log.meta().member_of());
         if certain < committed || member_of > catch_up.present_in {
             let detail = format!(
                 "this log has {committed} committed and was part of {member_of}, but the cluster went on \
@@ -122,7 +123,7 @@ impl LogServer {
             );
             return cx.halt("forked_history", detail);
         }
-        self.log.note_skipped(plan, certain);
+        self.log.meta_mut().note_skipped(plan, certain);
         let is_resumed = self.log.epoch() == log_epoch;
         if !is_resumed {
             let is_cut = self.begin_own_epoch(log_epoch, certain);
@@ -147,7 +148,7 @@ impl LogServer {
 
     /// The last version through which this log agrees with the generations in the register.
     fn certain(&self, cx: &Cx<'_>, catch_up: &CatchUp, log_epoch: Epoch) -> Version {
-        let (started, start) = self.log.latest_start();
+        let (started, start) = self.log.meta().latest_start();
         let was_live = self
             .follower
             .as_ref()
@@ -173,7 +174,7 @@ impl LogServer {
     pub(in crate::role) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
         let is_cut = self.log.begin_epoch(epoch, certain);
         // A log that is rebuilt in part can end below its history, whose ids are not copied again (I16).
-        let moved = self.log.history_of(StreamId::IDS).and_then(Stream::last_on_disk);
+        let moved = self.log.store().history_of(StreamId::IDS).and_then(Stream::last_on_disk);
         self.ids.drop_above(moved.map_or(certain, |(last, _)| last.max(certain)));
         self.pulls.drop_above(certain);
         is_cut
@@ -195,7 +196,7 @@ impl LogServer {
                 self.take_copies(cx, round);
             }
         }
-        if !self.log.is_flushed() {
+        if !self.log.appender().is_flushed() {
             return;
         }
         let Some(follower) = &mut self.follower else { return };
@@ -237,12 +238,12 @@ impl LogServer {
         if follower.is_asking {
             return self.ask_for_copies(cx);
         }
-        if !self.log.is_flushed() {
+        if !self.log.appender().is_flushed() {
             // The leader is waiting for a returning server. A refusal makes it restart the recovery without
             // this server.
             if let Aim::Return(plan, _) = &follower.aim
                 && self.log.state() == LogState::Full
-                && self.log.waits_for_segment()
+                && self.log.appender().waits_for_segment()
             {
                 let refusal = Refusal::new(Code::NotHere, "the disk has no room for the copies");
                 cx.send(plan.leader, plan.epoch, Refused { request: RequestId::ZERO, refusal });
@@ -321,7 +322,7 @@ impl LogServer {
         }
         let mut ticket = self.adopt_trims(cx, &round.answers);
         for eviction in &round.evictions {
-            if eviction.last > self.log.freed_through(eviction.stream) {
+            if eviction.last > self.log.store().freed_through(eviction.stream) {
                 ticket = ticket.max(self.log.persist_eviction(*eviction));
             }
         }
@@ -341,7 +342,7 @@ impl LogServer {
             return ticket;
         }
         for trim in answers.iter().flat_map(|copied| &copied.trims) {
-            if self.log.trimmed_through(trim.stream) >= trim.through {
+            if self.log.store().trimmed_through(trim.stream) >= trim.through {
                 continue;
             }
             cx.mark(Mark::CatchUpTrim);
@@ -359,14 +360,14 @@ impl LogServer {
         let is_none = cx.has_bug(InjectedBug::TrimsNotAdopted);
         let trims = answers.iter().flat_map(|copied| &copied.trims).filter(|_| !is_none);
         for trim in trims {
-            if self.log.trimmed_through(trim.stream) < trim.through {
+            if self.log.store().trimmed_through(trim.stream) < trim.through {
                 let (stream, through) = (trim.stream, trim.through);
-                self.log.trim(stream, through, trim.first_offset);
+                self.log.store_mut().trim(stream, through, trim.first_offset);
                 cx.note(Note::Trimmed { stream, through, first_offset: trim.first_offset });
             }
         }
         for eviction in evictions {
-            if self.log.evict(eviction) {
+            if self.log.store_mut().evict(eviction) {
                 cx.mark(Mark::EvictionAdopted);
             }
         }

@@ -168,7 +168,7 @@ impl LogServer {
             blocks: Vec::new(),
             payload: common::Payload::new(),
         };
-        let evictions = self.log.evicted_after(&streams, copy.after).copied().collect();
+        let evictions = self.log.store().evicted_after(&streams, copy.after).copied().collect();
         let requester = Requester { to: from, epoch, evictions };
         if is_in_tail {
             return self.answer_copy(cx, requester, copied, answer, &BTreeMap::new());
@@ -231,7 +231,7 @@ impl LogServer {
     fn trims_of(&self, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
         let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
         let entries = streams.iter().filter_map(|stream| {
-            let StreamTrim { through, first_offset, .. } = self.log.trim_of(*stream)?;
+            let StreamTrim { through, first_offset, .. } = self.log.store().trim_of(*stream)?;
             (through > after && through != RELEASED).then_some(CopiedTrim {
                 stream: *stream,
                 through,

@@ -125,7 +125,7 @@ impl LogServer {
 
     /// Begins the next round if it is due at once. Otherwise the timer does.
     pub(in crate::role) fn progress_move(&mut self, cx: &mut Cx<'_>) {
-        if self.log.inbound().is_none() {
+        if self.log.meta().inbound().is_none() {
             self.moves.copier = None;
         }
         let Some(Copier { follower, .. }) = &self.moves.copier else { return };
@@ -218,7 +218,7 @@ impl LogServer {
     pub(in crate::role) fn progress_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) -> Switch {
         let placements =
             plan.previous_placement().map(|previous| Placements::new(&previous, &plan.placement()));
-        let inbound = self.log.inbound().filter(|of| Some(of.placements) == placements);
+        let inbound = self.log.meta().inbound().filter(|of| Some(of.placements) == placements);
         let copier = self.moves.copier.as_mut().filter(|copier| copier.near_at.is_some());
         let (Some(inbound), Some(copier)) = (inbound, copier) else { return Switch::Impossible };
         if copier.follower.epoch != plan.epoch {
@@ -270,7 +270,7 @@ impl LogServer {
 
     /// Learns from a plan whether the switch that attached the inbound streams was published.
     pub(in crate::role) fn settle_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
-        let Some(inbound) = self.log.inbound().filter(|of| of.is_attached) else { return };
+        let Some(inbound) = self.log.meta().inbound().filter(|of| of.is_attached) else { return };
         let is_abandoned = plan.placement().fingerprint() == inbound.placements.from;
         if is_abandoned {
             cx.mark(Mark::HistoryDetached);
@@ -283,7 +283,8 @@ impl LogServer {
     /// Frees the history of a move that the published `plan` does not continue.
     pub(in crate::role) fn end_other_move(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
         self.settle_switch(cx, plan);
-        if self.log.inbound().map(|of| of.placements) != inbound_placements(plan, cx.me.node) {
+        if self.log.meta().inbound().map(|of| of.placements) != inbound_placements(plan, cx.me.node)
+        {
             self.log.end_inbound();
         }
     }
@@ -311,7 +312,7 @@ impl LogServer {
         let current = plan.map(|plan| (plan, plan.placement(), plan.seats.slot_of(cx.me.node)));
         let (mut outgoing, mut received_bytes) = (BTreeMap::new(), self.log.inbound_buffer_bytes());
         for (stream, _) in self.log.index().streams() {
-            let bytes = self.log.stream_file_bytes(stream);
+            let bytes = self.log.store().stream_file_bytes(stream);
             match &current {
                 _ if bytes == 0 => {}
                 Some((plan, current, slot)) if current.holds(*slot, stream) => {

@@ -89,7 +89,7 @@ impl LogServer {
 
     /// Records and reports that neither the index nor the frames of a segment of the open log can be read.
     pub(in crate::role) fn note_unreadable(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
-        if self.log.is_inbound(Series::of(segment)) {
+        if self.log.meta().is_inbound(Series::of(segment)) {
             return self.log.end_inbound();
         }
         self.unreadable = Some(self.unreadable().map_or(segment, |other| other.min(segment)));
@@ -97,7 +97,7 @@ impl LogServer {
     }
 
     pub(in crate::role) fn unreadable(&self) -> Option<SegmentId> {
-        self.unreadable.filter(|id| self.log.segment_from(*id) == Some(*id))
+        self.unreadable.filter(|id| self.log.store().segment_from(*id) == Some(*id))
     }
 
     /// Asks the leader for a generation without this server.
@@ -169,7 +169,7 @@ impl LogServer {
     }
 
     fn answer_lock_damaged(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, lock: Lock) {
-        if self.log.member_of() > lock.generation {
+        if self.log.meta().member_of() > lock.generation {
             return self.refuse_outdated(cx, leader, epoch, lock.generation);
         }
         let known_committed = self.committed_before(lock.generation.plus(1));
@@ -180,13 +180,14 @@ impl LogServer {
     fn committed_before(&self, epoch: Epoch) -> Version {
         let damaged = self.log.damage().filter(|_| self.log.epoch() < epoch);
         let intact = damaged.map_or(Version::ZERO, |damaged| damaged.intact_through());
-        intact.max(self.log.committed_before(epoch))
+        intact.max(self.log.meta().committed_before(epoch))
     }
 
     fn begin_rebuild(&mut self, cx: &mut Cx<'_>, catch_up: &CatchUp) {
         let plan = &catch_up.plan;
         let epoch = plan.epoch;
-        let is_stale = epoch < self.log.epoch().max(self.log.locked()).max(self.log.member_of())
+        let is_stale = epoch
+            < self.log.epoch().max(self.log.locked()).max(self.log.meta().member_of())
             || self.rebuild.as_ref().is_some_and(|running| running.epoch >= epoch);
         if is_stale || !is_asked_to_catch_up(plan, cx.me.node) {
             return;
@@ -205,7 +206,7 @@ impl LogServer {
     }
 
     fn has_forked(&self, catch_up: &CatchUp) -> bool {
-        self.log.member_of() > catch_up.present_in
+        self.log.meta().member_of() > catch_up.present_in
             || self.committed_before(catch_up.absent_since) > catch_up.absent_from
     }
 

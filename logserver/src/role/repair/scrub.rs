@@ -120,7 +120,7 @@ impl LogServer {
             return;
         }
         if self.scrub.pass.is_none() {
-            self.scrub.begin_pass(cx, self.log.segment_ids().collect());
+            self.scrub.begin_pass(cx, self.log.store().segment_ids().collect());
         }
         self.scrub_on(cx);
     }
@@ -154,7 +154,7 @@ impl LogServer {
                 break;
             }
             self.scrub.blocks.pop_front();
-            if self.log.is_live(stream, &block) {
+            if self.log.store().is_live(stream, &block) {
                 next.push((stream, block));
             }
         }
@@ -174,7 +174,7 @@ impl LogServer {
         };
         self.scrub.segment = segment;
         // Read the index pages from disk even if they are cached, to verify them too.
-        match self.log.all_index_pages(segment) {
+        match self.log.store().all_index_pages(segment) {
             Some(index_pages) => self.seek(cx, index_pages, Then::Scrub),
             None => self.list_segment(cx),
         }
@@ -182,7 +182,7 @@ impl LogServer {
 
     /// Lists the live blocks of the current segment and begins to read them. Loads its index pages if needed.
     pub(in crate::role) fn list_segment(&mut self, cx: &mut Cx<'_>) {
-        match self.log.blocks_of(self.scrub.segment) {
+        match self.log.store().blocks_of(self.scrub.segment, self.log.durable()) {
             Ok(blocks) => self.scrub.blocks = blocks.into(),
             Err(missing) => return self.seek(cx, missing, Then::Scrub),
         }

@@ -94,7 +94,7 @@ impl LogServer {
             return;
         }
         for state in &described.streams {
-            if state.trimmed_through > self.log.trimmed_through(state.stream) {
+            if state.trimmed_through > self.log.store().trimmed_through(state.stream) {
                 cx.mark(Mark::TrimSynced);
                 self.trim_sync.ticket = self.adopt_trim(state);
             }

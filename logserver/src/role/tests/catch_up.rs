@@ -478,8 +478,8 @@ fn versions_that_were_missed_do_not_age_ids() {
     let plan = plan(&rig, 5, far, false);
     let first = plan.first_version;
     rig.send(leader(), 5, CatchUp { plan, present_in, absent_since, absent_from });
-    assert_eq!(rig.server.log.versions_before(first, life), Version::ZERO);
-    assert_eq!(rig.server.log.versions_before(first.plus(life), life), first);
+    assert_eq!(rig.server.log.meta().versions_before(first, life), Version::ZERO);
+    assert_eq!(rig.server.log.meta().versions_before(first.plus(life), life), first);
 }
 
 /// The recovery of `epoch` lacks replicas; 3 is the last published epoch.

@@ -111,7 +111,10 @@ fn an_interrupted_discard_leaves_no_new_meta_beside_the_old_witness() {
         rig.settle();
         let log = &rig.server.log;
         let is_new = log.epoch() == Epoch(3);
-        assert!(!is_new || log.committed_before(Epoch(3)) == Version::ZERO, "step {step_count}");
+        assert!(
+            !is_new || log.meta().committed_before(Epoch(3)) == Version::ZERO,
+            "step {step_count}"
+        );
         if !is_interrupted {
             assert!(is_new && log.damage().is_none());
             break;

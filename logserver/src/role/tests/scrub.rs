@@ -107,7 +107,7 @@ fn old_segments_are_read_again_while_the_log_outgrows_the_scrub() {
 #[test]
 fn restarts_during_every_pass_leave_no_segment_unread() {
     let mut rig = rig(5, 1 << 20);
-    let mut unread = BTreeSet::from_iter(rig.server.log.segment_ids());
+    let mut unread = BTreeSet::from_iter(rig.server.log.store().segment_ids());
     assert!(unread.len() > 3, "{unread:?}");
     for _ in 0..40 {
         rig.crash();

@@ -7,17 +7,19 @@ use bytes::Bytes;
 use common::disk::{DiskError, DiskOp, Lane, PAGE_BYTES, padded};
 use common::{Cx, Note, SegmentId, StreamId, TimeRange, Version};
 
+use super::Store;
 use super::disk_index::LOOKUPS_MAX;
-use super::{Log, Purpose};
 use crate::format::Flaw;
 use crate::format::history::Series;
 use crate::format::segment::{SegmentError, trailer_offset};
 use crate::format::time_index::TimeIndex;
 use crate::format::zones::{ZoneRow, Zones};
+use crate::log::Purpose;
+use crate::log::io::Io;
 
 /// A segment's time index.
 #[derive(Clone, Debug)]
-pub(super) enum Times {
+pub(in crate::log) enum Times {
     Unknown,
     /// Covers every block of an unsealed segment.
     Building(Zones),
@@ -52,7 +54,7 @@ impl Candidates {
     }
 }
 
-impl Log {
+impl Store {
     /// The next versions above `after` that may have records in the range, within one segment of each series.
     pub(crate) fn candidates(
         &self,
@@ -108,12 +110,17 @@ impl Log {
     }
 
     /// Loads, one by one, the stored time indexes of the segments after `after`.
-    pub(crate) fn load_times(&mut self, cx: &mut Cx<'_>, after: SegmentId) {
+    pub(in crate::log) fn load_times_after(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        after: SegmentId,
+    ) {
         let next = self.segments.starting_at(after.plus(1)).find(|(id, segment)| {
             matches!(segment.times, Times::Unknown) && self.times_extent(*id).1 > 0
         });
         if let Some((id, _)) = next {
-            self.read_times(cx, id, PAGE_BYTES);
+            self.read_times(cx, io, id, PAGE_BYTES);
         }
     }
 
@@ -127,21 +134,22 @@ impl Log {
         (offset, trailer_offset(segment.file_bytes).saturating_sub(offset))
     }
 
-    fn read_times(&mut self, cx: &mut Cx<'_>, id: SegmentId, bytes: u64) {
-        self.hold(id);
+    fn read_times(&mut self, cx: &mut Cx<'_>, io: &mut Io, id: SegmentId, bytes: u64) {
+        self.pin(id);
         let (file, offset) = (self.segments[&id].file(id), self.times_extent(id).0);
         let op = DiskOp::Read { file, offset, bytes };
-        self.request(cx, Lane::Background, Purpose::Times { id, bytes }, op);
+        io.request(cx, Lane::Background, Purpose::Times { id, bytes }, op);
     }
 
-    pub(super) fn handle_times(
+    pub(in crate::log) fn handle_times(
         &mut self,
         cx: &mut Cx<'_>,
+        io: &mut Io,
         id: SegmentId,
         bytes: u64,
         result: Result<Bytes, DiskError>,
     ) {
-        self.unpin_segment(id);
+        self.unpin(id);
         let (owner, room) = (self.page_owner(id), self.times_extent(id).1);
         let segment = self.segments.get_mut(&id).expect("a segment with readers stays");
         match result.map(|pages| TimeIndex::decode(&pages, owner, segment.last.hash)) {
@@ -150,12 +158,12 @@ impl Log {
             Ok(Err(SegmentError::Flaw(Flaw::Short { need, .. })))
                 if (bytes + 1..=room).contains(&(need as u64)) =>
             {
-                return self.read_times(cx, id, padded(need as u64));
+                return self.read_times(cx, io, id, padded(need as u64));
             }
             Ok(Err(error)) => warn(cx, id, &error),
             Err(error) => warn(cx, id, &error),
         }
-        self.load_times(cx, id);
+        self.load_times_after(cx, io, id);
     }
 }
 
@@ -165,13 +173,13 @@ fn warn(cx: &mut Cx<'_>, id: SegmentId, error: &dyn core::error::Error) {
 }
 
 impl Times {
-    pub(super) fn zones(&mut self) -> &mut Zones {
+    pub(in crate::log) fn zones(&mut self) -> &mut Zones {
         let Self::Building(zones) = self else { panic!("an unsealed segment has {self:?}") };
         zones
     }
 
     /// The most bytes that the index needs on disk after `blocks` more blocks.
-    pub(super) const fn bytes_max(&self, blocks: usize) -> u64 {
+    pub(in crate::log) const fn bytes_max(&self, blocks: usize) -> u64 {
         match self {
             Self::Building(zones) => TimeIndex::bytes_max(zones.rows_max(blocks)),
             Self::Unknown | Self::Sealed(_) => 0,

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The indexes, the segments and the meta's trims take an eviction for a trim. Everything that a client or
-//! another replica learns of trims comes from [`Log::trim_of`] instead.
+//! another replica learns of trims comes from [`Store::trim_of`] instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +14,19 @@ use common::archive::Eviction;
 use common::message::LogState;
 use common::{SegmentId, StreamId, Version};
 
-use super::index::Stream;
-use super::segments::Segment;
-use super::{Edition, Log};
+use super::Store;
 use crate::format::evictions::Evicted;
 use crate::format::meta::{RELEASED, StreamTrim};
+use crate::log::Edition;
+use crate::log::index::Stream;
+use crate::log::segments::Segment;
 
 /// The approximate limit on the stream summaries that one round of evictions covers.
 const SUMMARIES_MAX: usize = 200_000;
 /// The same for its bytes, which are downloaded from the archive and verified first.
 const ROUND_BYTES_MAX: u64 = 512 << 20;
 
-impl Log {
+impl Store {
     /// The real trim of a stream; `None` if this log has never held it.
     pub(crate) fn trim_of(&self, stream: StreamId) -> Option<StreamTrim> {
         let evicted = self.evicted(stream).map(|evicted| evicted.trim);
@@ -81,9 +82,10 @@ impl Log {
         budget_bytes: u64,
         archived: Version,
         kept: &BTreeSet<StreamId>,
+        state: LogState,
     ) -> Vec<Eviction> {
         let used_bytes = self.file_bytes();
-        let kept_bytes = if self.state() == LogState::Full { used_bytes / 2 } else { u64::MAX };
+        let kept_bytes = if state == LogState::Full { used_bytes / 2 } else { u64::MAX };
         let mut excess_bytes = used_bytes.saturating_sub(budget_bytes.min(kept_bytes));
         if excess_bytes == 0 {
             return Vec::new();
@@ -126,11 +128,6 @@ impl Log {
             }
         }
         evictions.into_values().collect()
-    }
-
-    /// Starts to persist an eviction, and returns the ticket.
-    pub(crate) fn persist_eviction(&mut self, eviction: Eviction) -> u64 {
-        self.meta.evict(eviction)
     }
 
     /// Frees the blocks of a persisted eviction. Returns whether the stream had any. If they reach beyond

@@ -26,13 +26,14 @@ use std::collections::BTreeMap;
 use common::message::Place;
 use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
-use super::index::BlockRef;
-use super::index_pages::HeldPage;
-use super::segments::{Segment, SegmentIndex};
-use super::{Edition, Log};
+use super::Store;
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, StreamSummary, page_entry};
 use crate::format::history::Series;
 use crate::format::rows::bisect;
+use crate::log::Edition;
+use crate::log::index::BlockRef;
+use crate::log::lookup::HeldPage;
+use crate::log::segments::{Segment, SegmentIndex};
 
 /// The approximate limit on the stream summaries that one query searches for.
 pub(super) const LOOKUPS_MAX: usize = if cfg!(test) { 40 } else { 20_000 };
@@ -43,11 +44,11 @@ const PAGES_AHEAD: u32 = 16;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) struct Missing {
-    pub(super) segment: SegmentId,
+    pub(in crate::log) segment: SegmentId,
     /// Ascending and disjoint.
-    pub(super) index_pages: Vec<Range<u32>>,
+    pub(in crate::log) index_pages: Vec<Range<u32>>,
     /// Cached pages that the query also needs. They are held here so that the new pages cannot evict them.
-    pub(super) present: Vec<HeldPage>,
+    pub(in crate::log) present: Vec<HeldPage>,
 }
 
 /// The result of a query, or the index pages that it lacks.
@@ -73,9 +74,9 @@ struct Window {
     index_pages: Range<u32>,
 }
 
-impl Log {
+impl Store {
     /// Blocks at or below this version are indexed on disk.
-    pub(crate) const fn on_disk_through(&self) -> Version {
+    pub(in crate::log) const fn on_disk_through(&self) -> Version {
         self.on_disk.1
     }
 
@@ -122,7 +123,7 @@ impl Log {
         )
     }
 
-    /// Like [`Log::summaries_in`], for the stream's history and then for the log.
+    /// Like [`Store::summaries_in`], for the stream's history and then for the log.
     fn summaries_after(
         &self,
         stream: StreamId,
@@ -329,17 +330,17 @@ impl Log {
     }
 
     /// Whether the file that a block was found in still holds its segment.
-    pub(super) fn has_file_of(&self, block: &BlockRef) -> bool {
+    pub(in crate::log) fn has_file_of(&self, block: &BlockRef) -> bool {
         self.has_edition(block.segment, block.edition)
     }
 
-    pub(super) fn has_edition(&self, id: SegmentId, edition: Edition) -> bool {
+    pub(in crate::log) fn has_edition(&self, id: SegmentId, edition: Edition) -> bool {
         self.segments.get(&id).is_some_and(|segment| segment.edition == edition)
     }
 
     /// The first offset that remains after a trim of `stream` through `through`. `None` if the stream is
     /// unknown, or already trimmed that far.
-    pub(super) fn first_offset_after_trim(
+    pub(in crate::log) fn first_offset_after_trim(
         &self,
         stream: StreamId,
         through: Version,
@@ -453,10 +454,15 @@ impl Log {
     }
 
     /// The live, durable blocks of a segment, in file order.
-    pub(crate) fn blocks_of(&self, id: SegmentId) -> Found<Vec<(StreamId, BlockRef)>> {
+    pub(crate) fn blocks_of(
+        &self,
+        id: SegmentId,
+        durable: Version,
+    ) -> Found<Vec<(StreamId, BlockRef)>> {
         let Some(segment) = self.segments.get(&id) else { return Ok(Vec::new()) };
         let mut blocks = Vec::new();
-        if let Some(segment_index) = segment.segment_index.as_ref().filter(|_| self.is_indexed(id))
+        if let Some(segment_index) =
+            segment.segment_index.as_ref().filter(|_| self.is_indexed_on_disk(id))
         {
             self.need(core::iter::once((id, 0..segment_index.contents.page_count())))?;
             for entry in self.entries(id, 0..segment_index.contents.entry_count()) {
@@ -468,17 +474,12 @@ impl Log {
         } else {
             for stream in &segment.streams {
                 let within = self.index.stream(*stream).into_iter().flat_map(|of| of.within(id));
-                let durable = within.take_while(|block| block.version <= self.durable);
+                let durable = within.take_while(|block| block.version <= durable);
                 blocks.extend(durable.map(|block| (*stream, *block)));
             }
         }
         blocks.sort_unstable_by_key(|(_, block)| block.at);
         Ok(blocks)
-    }
-
-    /// Whether a segment is indexed on disk.
-    fn is_indexed(&self, id: SegmentId) -> bool {
-        id <= self.on_disk.0 || id.is_history()
     }
 
     /// All segments, oldest first, and then the history files.
@@ -499,8 +500,12 @@ impl Log {
     /// All index pages of a segment, cached or not, so that the scrub reads them from disk. `None` if the
     /// segment is not indexed on disk, or has no durable index pages.
     pub(crate) fn all_index_pages(&self, id: SegmentId) -> Option<Missing> {
-        let segment_index =
-            self.segments.get(&id)?.segment_index.as_ref().filter(|_| self.is_indexed(id))?;
+        let segment_index = self
+            .segments
+            .get(&id)?
+            .segment_index
+            .as_ref()
+            .filter(|_| self.is_indexed_on_disk(id))?;
         let count = segment_index.contents.page_count();
         (count > 0 && segment_index.index_pages.is_none()).then(|| Missing {
             segment: id,
@@ -510,7 +515,7 @@ impl Log {
     }
 
     /// The last entry of `summary` that satisfies `is_before`, which must hold for a prefix of the entries.
-    fn last_entry(
+    pub(in crate::log) fn last_entry(
         &self,
         id: SegmentId,
         summary: &StreamSummary,
@@ -536,6 +541,11 @@ impl Log {
         self.need(core::iter::once((id, index_pages.clone())))?;
         let last = self.entries_in(id, summary, index_pages).take_while(is_before).last();
         Ok(last)
+    }
+
+    /// Whether a segment is indexed on disk.
+    pub(in crate::log) fn is_indexed_on_disk(&self, id: SegmentId) -> bool {
+        id <= self.on_disk.0 || id.is_history()
     }
 }
 

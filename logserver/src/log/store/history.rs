@@ -18,13 +18,18 @@ use std::collections::BTreeMap;
 use common::disk::{File, PAGE_BYTES};
 use common::{Cx, Offset, SegmentId, StreamId, Version};
 
-use super::index::{Index, NotDense, Stream};
-use super::segments::{LEAVING_MAX, Seal, Segment, SegmentIndex};
-use super::{Edition, Log, Phase, Tip};
+use super::Store;
+use super::recycle::LEAVING_MAX;
 use crate::format::contents::PAGE_ENTRIES;
 use crate::format::frame::{BLOCK_ENTRY_BYTES, FRAME_HEADER_BYTES};
 use crate::format::history::{Series, StreamHistory};
 use crate::format::meta::RELEASED;
+use crate::log::files::Files;
+use crate::log::index::{Index, NotDense, Stream};
+use crate::log::io::Io;
+use crate::log::meta::MetaSlots;
+use crate::log::segments::{Seal, Segment, SegmentIndex};
+use crate::log::{Edition, Tip};
 
 /// A frame header, an entry in its block table, and one in an index page.
 const BLOCK_OVERHEAD_BYTES: u64 =
@@ -46,7 +51,7 @@ pub(super) struct History {
 
 impl Segment {
     /// A history file whose last frame is `last`.
-    pub(super) fn of_history(
+    pub(in crate::log) fn of_history(
         file_bytes: u64,
         frames_end: u64,
         last: Tip,
@@ -66,7 +71,7 @@ impl Segment {
     }
 }
 
-impl Log {
+impl Store {
     /// The oldest part of a stream that this log has, which says where the stream starts on the disk.
     pub(super) fn oldest_part(&self, stream: StreamId) -> Option<&Stream> {
         self.history_of(stream).or_else(|| self.index.stream(stream))
@@ -95,7 +100,7 @@ impl Log {
         parts.into_iter().flatten().map(Stream::bytes).sum()
     }
 
-    /// Like [`Log::stream_bytes`], with the most that a history file adds to each block.
+    /// Like [`Store::stream_bytes`], with the most that a history file adds to each block.
     pub(crate) fn stream_file_bytes(&self, stream: StreamId) -> u64 {
         let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
         let block_count: u64 = parts.into_iter().flatten().map(Stream::block_count).sum();
@@ -117,7 +122,7 @@ impl Log {
     }
 
     /// The stream's blocks in segment `id` are live above this version.
-    pub(super) fn live_after(&self, id: SegmentId, stream: StreamId) -> Version {
+    pub(in crate::log) fn live_after(&self, id: SegmentId, stream: StreamId) -> Version {
         if !id.is_history() {
             return self.index.trimmed_through(stream);
         }
@@ -135,8 +140,12 @@ impl Log {
     }
 
     /// Indexes a series anew, from the trims in the meta and the summaries of its files.
-    pub(super) fn index_series(&mut self, series: Series) -> Result<(), (SegmentId, NotDense)> {
-        let streams = self.meta.history.streams.values().filter(|of| of.series == series);
+    pub(in crate::log) fn index_series(
+        &mut self,
+        meta: &MetaSlots,
+        series: Series,
+    ) -> Result<(), (SegmentId, NotDense)> {
+        let streams = meta.history.streams.values().filter(|of| of.series == series);
         for StreamHistory { trim, .. } in streams {
             self.history.series.insert(trim.stream, series);
             self.history.index.reset(trim);
@@ -149,7 +158,7 @@ impl Log {
     }
 
     /// Adds the summaries of the next file of a series to the index.
-    pub(super) fn index_history_file(&mut self, id: SegmentId) -> Result<(), NotDense> {
+    pub(in crate::log) fn index_history_file(&mut self, id: SegmentId) -> Result<(), NotDense> {
         let file = self.segments.history.get_mut(&id).expect("the caller has added it");
         let contents = &file.segment_index.as_ref().expect("a history file is sealed").contents;
         (file.live_streams, file.live_bytes) = (0, 0);
@@ -175,8 +184,8 @@ impl Log {
         self.history.index.remove(stream);
     }
 
-    /// Like [`Log::forget_history`] for all streams of a series, without a search for each.
-    pub(super) fn forget_series(&mut self, series: Series) {
+    /// Like [`Store::forget_history`] for all streams of a series, without a search for each.
+    pub(in crate::log) fn forget_series(&mut self, series: Series) {
         for file in self.segments.history.range_mut(series.ids()).map(|(_, file)| file) {
             (file.live_streams, file.live_bytes) = (0, 0);
         }
@@ -187,34 +196,39 @@ impl Log {
     }
 
     /// Takes the history files without a live block out of the meta.
-    pub(super) fn retire_history(&mut self) {
+    pub(super) fn retire_history(&mut self, meta: &mut MetaSlots) {
         let empty = self.segments.history.iter().filter(|(_, file)| file.live_streams == 0);
         for id in Vec::from_iter(empty.map(|(id, _)| *id)) {
-            self.retire_history_file(id);
+            self.retire_history_file(meta, id);
         }
     }
 
-    pub(super) fn retire_history_file(&mut self, id: SegmentId) {
+    pub(in crate::log) fn retire_history_file(&mut self, meta: &mut MetaSlots, id: SegmentId) {
         let mut file = self.segments.history.remove(&id).expect("the caller has found it");
         (file.live_streams, file.live_bytes) = (0, 0);
-        self.meta.history.files.remove(&id);
-        self.segments.retired.insert(id, (self.meta.touch(false), file));
+        meta.history.files.remove(&id);
+        self.segments.retired.insert(id, (meta.touch(false), file));
     }
 
     /// Removes the history files that neither the meta on disk nor a reader needs.
-    pub(super) fn remove_history_files(&mut self, cx: &mut Cx<'_>) {
-        let is_idle = self.segments.retired.is_empty() && self.history.unused.is_empty();
-        if is_idle || !matches!(self.phase, Phase::Open) {
+    pub(in crate::log) fn remove_history_files(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        files: &mut Files,
+        meta: &MetaSlots,
+    ) {
+        if self.segments.retired.is_empty() && self.history.unused.is_empty() {
             return;
         }
-        let persisted = self.meta.persisted();
+        let persisted = meta.persisted();
         let is_due =
             |_: &_, (ticket, file): &mut (u64, Segment)| *ticket <= persisted && file.readers == 0;
         let due = self.segments.retired.extract_if(.., is_due);
         self.history.unused.extend(due.map(|(id, (_, file))| file.file(id)));
-        for _ in self.leaving_count()..LEAVING_MAX {
+        for _ in io.leaving_count()..LEAVING_MAX {
             let Some(file) = self.history.unused.pop() else { break };
-            self.remove_segment(cx, file);
+            files.remove(cx, io, file);
         }
     }
 
@@ -235,5 +249,28 @@ impl Log {
             let live = summaries.filter(|of| of.last > self.live_after(*id, of.stream)).count();
             assert_eq!(live as u64, file.live_streams, "{id} counts its live streams");
         }
+    }
+
+    /// Forgets the files of a series that no stream uses.
+    pub(in crate::log) fn drop_files_of(&mut self, series: Series) {
+        self.segments.history.retain(|id, _| Series::of(*id) != series);
+    }
+
+    pub(in crate::log) const fn history_index(&self) -> &Index {
+        &self.history.index
+    }
+
+    pub(in crate::log) const fn last_history_id(&self) -> SegmentId {
+        self.history.last_id
+    }
+
+    /// Keeps new history files above `id`.
+    pub(in crate::log) fn reserve_history_id(&mut self, id: SegmentId) {
+        self.history.last_id = self.history.last_id.max(id);
+    }
+
+    /// Queues the removal of a file that is not part of any history.
+    pub(in crate::log) fn remove_later(&mut self, file: File) {
+        self.history.unused.push(file);
     }
 }

@@ -2,10 +2,10 @@
 
 use common::{Offset, StreamId, Version};
 
-use super::Log;
+use super::Store;
 use crate::format::history::Series;
 
-impl Log {
+impl Store {
     /// Removes the blocks of `stream` at or below `through`, so that it starts at `first_offset`. The trim
     /// must be persisted already. Returns whether the stream's trim advanced.
     ///
@@ -27,7 +27,7 @@ impl Log {
 
     /// Removes the blocks of a trim or an eviction from the indexes. Returns whether the stream's start on
     /// the disk advanced.
-    pub(super) fn free(
+    pub(in crate::log) fn free(
         &mut self,
         stream: StreamId,
         through: Version,
@@ -49,7 +49,7 @@ impl Log {
     }
 
     /// Trims the part of a stream that is in one series.
-    pub(super) fn trim_series(
+    pub(in crate::log) fn trim_series(
         &mut self,
         series: Series,
         stream: StreamId,
@@ -79,18 +79,16 @@ impl Log {
         assert_eq!(found, Some(first_offset), "I12: {stream} is trimmed through {through}");
     }
 
-    /// How many segments and history files the log has.
-    pub(crate) fn segment_count(&self) -> usize {
-        self.segments.log.len() + self.segments.history.len()
-    }
-
-    /// How many spares are ready, including the next segment.
-    pub(crate) fn spare_count(&self) -> usize {
-        self.files.spare_count() + usize::from(self.files.next_is_ready())
-    }
-
-    /// Whether frames wait because no segment has room for them.
-    pub(crate) fn waits_for_segment(&self) -> bool {
-        self.flight.is_none() && !self.gathering.is_empty()
+    /// An upper bound on the version of the last block that a trim removes.
+    pub(in crate::log) fn last_gone_after_trim(
+        &self,
+        stream: StreamId,
+        through: Version,
+        first_offset: Offset,
+    ) -> Version {
+        let is_in_history =
+            self.history_of(stream).is_some() && through < self.index.trimmed_through(stream);
+        let index = if is_in_history { &self.history.index } else { &self.index };
+        index.last_gone_after_trim(stream, through, first_offset).min(through)
     }
 }
