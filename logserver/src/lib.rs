@@ -21,6 +21,7 @@ mod role;
 pub mod salvage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod timer;
 
 pub use log::{LogSummary, least_bytes, open_read_only};
 #[doc(hidden)]

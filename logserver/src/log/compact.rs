@@ -28,7 +28,8 @@ use super::files::Files;
 use super::io::{Io, Purpose};
 use super::store::Store;
 use super::walk::Goal;
-use super::{COMPACT, Edition, Log, Phase};
+use super::{Edition, Log, Phase};
+use crate::timer::LogTimer;
 
 /// How long a segment must be eligible before it is compacted, in units of `condense_ms`.
 const PATIENCE: u32 = 10;
@@ -124,7 +125,7 @@ impl Log {
             return;
         }
         let period = Duration::from_millis(cx.knobs.condense_ms.max(1));
-        cx.arm_after(COMPACT, period);
+        cx.arm_after(LogTimer::Compact.key(), period);
         self.files.remove_surplus_spare(cx, &mut self.io, period * SURPLUS_PATIENCE);
         let before = core::mem::take(&mut self.compactor.thin);
         let files = self.store.segments().starting_at(SegmentId::ZERO);

@@ -8,7 +8,8 @@ use common::message::LogState;
 use common::{Code, Cx, Knobs, Mark, Note, SegmentId, Time};
 
 use super::io::Io;
-use super::{Log, LogEvent, Purpose, SPARES};
+use super::{Log, LogEvent, Purpose};
+use crate::timer::LogTimer;
 
 /// The delay before retrying to create a spare on a full disk. Removing a file ends it early.
 const FULL_RETRY: Duration = Duration::from_millis(500);
@@ -176,7 +177,7 @@ impl Files {
         self.end_creating(number);
         self.free_bytes = 0;
         self.is_waiting = true;
-        cx.arm_after(SPARES, FULL_RETRY);
+        cx.arm_after(LogTimer::Spares.key(), FULL_RETRY);
         if self.state == LogState::Open {
             self.state = LogState::Full;
             cx.mark(Mark::DiskFull);

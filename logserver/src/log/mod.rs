@@ -65,7 +65,7 @@ pub(crate) use segments::fits_segment;
 use bytes::Bytes;
 use common::disk::{DiskCompletion, DiskError, DiskOutput, File};
 use common::message::LogState;
-use common::{Cx, Epoch, InjectedBug, NodeId, SegmentId, Sequence, Timer, Version, WallTime};
+use common::{Cx, Epoch, InjectedBug, NodeId, SegmentId, Sequence, Version, WallTime};
 
 use crate::format::segment::Footer;
 use append::Appender;
@@ -87,14 +87,6 @@ use walk::Walks;
 use witness::WitnessFile;
 
 pub use files::least_bytes;
-
-// The role uses the other timer numbers.
-/// Retries creating spares after the disk was full.
-pub(crate) const SPARES: Timer = Timer(0);
-/// Looks for a segment to compact.
-pub(crate) const COMPACT: Timer = Timer(8);
-/// The witness is due.
-pub(crate) const WITNESS: Timer = Timer(11);
 
 /// An outcome of a disk completion that the role must handle.
 #[derive(Clone, Debug)]
@@ -411,6 +403,11 @@ impl Log {
 
     pub(crate) const fn known_committed(&self) -> Version {
         self.appender.known_committed()
+    }
+
+    /// The highest version that consumers may see (I11).
+    pub(crate) fn served_limit(&self) -> Version {
+        self.known_committed().min(self.durable())
     }
 
     /// The latest epoch that this log has seen, by a frame or by a recruitment.

@@ -11,8 +11,9 @@ use common::{Cx, Epoch, FENCE_JUMP_VERSIONS, Version, WallTime};
 use super::append::Appender;
 use super::io::{Io, Purpose};
 use super::meta::MetaSlots;
-use super::{Log, Phase, WITNESS};
+use super::{Log, Phase};
 use crate::format::witness::Witness;
+use crate::timer::LogTimer;
 
 /// The delay between a change and the write that records it.
 const INTERVAL: Duration = Duration::from_millis(400);
@@ -70,7 +71,7 @@ impl WitnessFile {
     pub(super) fn schedule(&mut self, cx: &mut Cx<'_>, meta: &MetaSlots) {
         if !self.is_busy && self.written != meta.witness() {
             self.is_busy = true;
-            cx.arm_after(WITNESS, INTERVAL);
+            cx.arm_after(LogTimer::Witness.key(), INTERVAL);
         }
     }
 

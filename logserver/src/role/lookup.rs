@@ -19,10 +19,12 @@ use common::{Code, Cx, Endpoint, Epoch, Note, Peer, Refusal, SegmentId, StreamId
 use super::ids::Asked;
 use super::pull::READING_WITH_ARCHIVE_MAX;
 use super::pull::evicted::ArchivedPart;
+use super::repair::block::fetch_damaged;
+use super::repair::copy::copy_damaged;
 use super::repair::follower::Selection;
 use super::{LogServer, request_of};
-use crate::log::LookupId;
 use crate::log::store::disk_index::Missing;
+use crate::log::{Log, LookupId};
 
 /// No further request is suspended while this many lookups are pending. Pulls have their own limit.
 const WAITING_MAX: usize = 128;
@@ -107,6 +109,12 @@ impl IndexLookups {
         }
     }
 
+    pub(super) fn seek(&mut self, cx: &mut Cx<'_>, log: &mut Log, missing: Missing, then: Then) {
+        let id = log.look_up(cx, missing);
+        let before = self.waiting.insert(id, Some(then));
+        assert!(before.is_none(), "{id:?} is looked up once");
+    }
+
     pub(super) fn check(&self) {
         let count_max = WAITING_MAX + READING_WITH_ARCHIVE_MAX + OTHERS_MAX;
         assert!(self.waiting.len() <= count_max, "{} seek", self.waiting.len());
@@ -123,21 +131,20 @@ impl LogServer {
         message: impl Into<Message>,
     ) {
         let message = message.into();
-        if self.index_lookups.count() >= WAITING_MAX {
+        if self.lookups.count() >= WAITING_MAX {
             // Only clients need a refusal. Roles retransmit.
             if let Some(request) = request_of(&message) {
                 let detail = format!("{WAITING_MAX} requests wait for the index");
-                self.refuse(cx, from, request, Code::Overloaded, detail);
+                self.epochs.refuse(cx, from, request, Code::Overloaded, detail);
             }
             return;
         }
-        self.seek(cx, missing, Then::Hear { from, epoch, message: Box::new(message) });
-    }
-
-    pub(super) fn seek(&mut self, cx: &mut Cx<'_>, missing: Missing, then: Then) {
-        let id = self.log.look_up(cx, missing);
-        let before = self.index_lookups.waiting.insert(id, Some(then));
-        assert!(before.is_none(), "{id:?} is looked up once");
+        self.lookups.seek(
+            cx,
+            &mut self.log,
+            missing,
+            Then::Hear { from, epoch, message: Box::new(message) },
+        );
     }
 
     pub(super) fn handle_looked_up(
@@ -147,7 +154,7 @@ impl LogServer {
         segment: SegmentId,
         result: Result<(), String>,
     ) {
-        let then = self.index_lookups.waiting.remove(&id).expect("somebody has asked for it");
+        let then = self.lookups.waiting.remove(&id).expect("somebody has asked for it");
         match (then, result) {
             (None, _) => {}
             (Some(then), Ok(())) => self.go_on(cx, then),
@@ -169,7 +176,7 @@ impl LogServer {
             Then::Trim { stream, through } => self.trim_if_served(cx, stream, through),
             Then::Tell { asked, body } => self.tell_asked(cx, asked, body),
             Then::IdReload => self.reload_more(cx),
-            Then::Scrub => self.list_segment(cx),
+            Then::Scrub => self.scrub.list_segment(cx, &mut self.log, &mut self.lookups),
         }
     }
 
@@ -178,17 +185,24 @@ impl LogServer {
         let (to, request) = match then {
             Then::Hear { from, epoch, message } => match *message {
                 Message::SizedCopy(sized) => {
-                    return self.copy_damaged(cx, from, epoch, (&sized.copy, Selection::Assigned));
+                    return copy_damaged(
+                        cx,
+                        &self.log,
+                        from,
+                        epoch,
+                        (&sized.copy, Selection::Assigned),
+                    );
                 }
                 Message::MoveCopy(asked) => {
-                    return self.copy_damaged(
+                    return copy_damaged(
                         cx,
+                        &self.log,
                         from,
                         epoch,
                         (&asked.sized.copy, Selection::Gained),
                     );
                 }
-                Message::FetchBlock(fetch) => return Self::fetch_damaged(cx, from, epoch, fetch),
+                Message::FetchBlock(fetch) => return fetch_damaged(cx, from, epoch, fetch),
                 message => (from, request_of(&message)),
             },
             Then::Pull { from, pull } | Then::Complete { from, pull, .. } => {
@@ -198,13 +212,13 @@ impl LogServer {
             // No request is waiting. A later request for these versions will get the error.
             Then::Ahead { .. } | Then::Trim { .. } => return,
             Then::IdReload => return self.reload_without(cx, segment),
-            Then::Scrub => return self.scrub_without(cx, segment),
+            Then::Scrub => return self.scrub.skip_segment(cx, segment),
         };
         if let Some(request) = request {
             cx.note(Note::Refused { code: Code::Corrupt });
             cx.send(
                 to,
-                self.epoch(),
+                self.epochs.current(),
                 Refused { request, refusal: Refusal::new(Code::Corrupt, what) },
             );
         }

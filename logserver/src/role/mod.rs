@@ -59,93 +59,40 @@ pub use repair::block::RepairStatus;
 pub use repair::scrub::{ScrubPass, ScrubStatus};
 pub use status::{LogStatus, Standing};
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::message::{CopiedWithEvictions, Lock, LogState, Message, Refused, SizedCopy};
-use common::{
-    Code, Cx, Endpoint, Epoch, Event, Mark, NodeId, Note, Refusal, RequestId, Role, SegmentId,
-    Timer, Version,
-};
+use common::message::{CopiedWithEvictions, LogState, Message, Refused, SizedCopy};
+use common::{Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, Role, Version};
 
-use crate::log::{COMPACT, Log, LogEvent, SPARES, WITNESS};
+use crate::log::{Log, LogEvent};
+use crate::timer::LogTimer;
 use archive::Archive;
-use epoch::{Generation, Takeover};
+use epoch::Epochs;
 use ids::Ids;
 use lookup::IndexLookups;
 use pull::Pulls;
 use repair::block::Repairs;
 use repair::copy::Copies;
-use repair::follower::{Follower, Selection};
+use repair::copying::{Copying, Task};
+use repair::follower::Selection;
 use repair::moves::Moves;
-use repair::rebuild::Rebuild;
 use repair::scrub::Scrub;
 use repair::trim_sync::TrimSync;
-use share::Share;
 use trim::Trims;
-
-/// The deadline of a waiting pull.
-const PULLS: Timer = Timer(1);
-/// The deadline of a waiting `FindId`.
-const FINDS: Timer = Timer(2);
-/// Catch-up, rebuild or move: follows up on unanswered requests, or begins the next round.
-const COPIES: Timer = Timer(3);
-/// Block repair: a response is overdue, a retry is due, or a held pull times out.
-const REPAIRS: Timer = Timer(4);
-/// The next step of the scrub.
-const SCRUB: Timer = Timer(5);
-/// A throttled pull may proceed.
-const THROTTLE: Timer = Timer(7);
-/// Starts a deferred read-ahead.
-pub(crate) const AHEAD: Timer = Timer(10);
-/// The served limit has risen. Wakes waiting pulls in a later step, so that commits get their responses
-/// first.
-pub(crate) const NEWS: Timer = Timer(9);
-/// Retries a failed read of the id reload.
-const RELOAD: Timer = Timer(6);
-/// Requests the other replicas' trims again.
-const TRIM_SYNC: Timer = Timer(12);
-/// Compares the log's size with its disk budget.
-const EVICT: Timer = Timer(13);
-/// Timers are numbered from 0. The count includes the log's own timers.
-const TIMER_COUNT: u32 = 14;
 
 /// The state machine that owns a node's log.
 #[derive(Clone, Debug)]
 pub struct LogServer {
     log: Log,
-    /// The epoch last recruited in this incarnation, even if it has been locked since.
-    generation: Option<Generation>,
-    /// Pushes of older epochs are refused. Never below the persisted lock.
-    locked: Epoch,
-    /// The last lock that an earlier incarnation persisted.
-    locked_at_open: Epoch,
-    /// A lock or a recruitment that waits for the disk.
-    takeover: Option<Takeover>,
-    /// The newest lock request that arrived while the log was opening. Handled as soon as the log is open.
-    early_lock: Option<(Endpoint, Epoch, Lock)>,
-    /// Set while this server catches up.
-    follower: Option<Follower>,
-    /// The number of the last catch-up round, by this follower or an earlier one.
-    last_round: u64,
-    /// Nodes that are unreachable, or whose disk hangs.
-    unusable: BTreeSet<NodeId>,
+    epochs: Epochs,
+    copying: Copying,
     is_waiting_for_space: bool,
-    /// The first epoch that was recruited here since the log was opened.
-    first_recruited: Option<Epoch>,
-    /// The last lock response: its epoch, and the end of the locked generation in this log.
-    answered_lock: Option<(Epoch, Version)>,
-    /// The first segment whose index and frames are both damaged.
-    unreadable: Option<SegmentId>,
-    rebuild: Option<Rebuild>,
-    /// `None` while placement has never changed.
-    share: Option<Share>,
     moves: Moves,
     trim_sync: TrimSync,
     copies: Copies,
     repairs: Repairs,
     scrub: Scrub,
-    index_lookups: IndexLookups,
+    lookups: IndexLookups,
     pulls: Pulls,
     trims: Trims,
     ids: Ids,
@@ -158,26 +105,15 @@ impl LogServer {
     pub fn new(node: NodeId) -> Self {
         Self {
             log: Log::new(node),
-            generation: None,
-            locked: Epoch::ZERO,
-            locked_at_open: Epoch::ZERO,
-            takeover: None,
-            early_lock: None,
-            follower: None,
-            last_round: 0,
-            unusable: BTreeSet::new(),
+            epochs: Epochs::default(),
+            copying: Copying::default(),
             is_waiting_for_space: false,
-            first_recruited: None,
-            answered_lock: None,
-            unreadable: None,
-            rebuild: None,
-            share: None,
             moves: Moves::default(),
             trim_sync: TrimSync::default(),
             copies: Copies::default(),
             repairs: Repairs::default(),
             scrub: Scrub::default(),
-            index_lookups: IndexLookups::default(),
+            lookups: IndexLookups::default(),
             pulls: Pulls::default(),
             trims: Trims::default(),
             ids: Ids::default(),
@@ -210,23 +146,7 @@ impl LogServer {
             Event::Message { from, epoch, message } => {
                 self.handle_message(cx, from, epoch, message)
             }
-            Event::Timer(SPARES) => self.log.handle_spares_timer(cx),
-            Event::Timer(COMPACT) => self.log.handle_compact_timer(cx),
-            Event::Timer(PULLS) => self.handle_pulls_timer(cx),
-            Event::Timer(FINDS) => self.handle_finds_timer(cx),
-            Event::Timer(WITNESS) => self.log.handle_witness_timer(cx),
-            Event::Timer(TRIM_SYNC) => self.handle_trim_sync_timer(cx),
-            Event::Timer(COPIES) if self.rebuild.is_some() => self.progress_rebuild(cx),
-            Event::Timer(COPIES) if self.moves.copier.is_some() => self.ask_for_history(cx),
-            Event::Timer(COPIES) => self.handle_copies_timer(cx),
-            Event::Timer(REPAIRS) => self.handle_repairs_timer(cx),
-            Event::Timer(SCRUB) => self.handle_scrub_timer(cx),
-            Event::Timer(THROTTLE) => self.handle_pace_timer(cx),
-            Event::Timer(NEWS) => self.handle_news_timer(cx),
-            Event::Timer(AHEAD) => self.handle_ahead_timer(cx),
-            Event::Timer(RELOAD) => self.handle_reload_timer(cx),
-            Event::Timer(EVICT) => self.handle_evict_timer(cx),
-            Event::Timer(timer) => panic!("{timer:?} is no timer of a log server"),
+            Event::Timer(key) => self.handle_timer(cx, LogTimer::from_key(key)),
             Event::Disk(completion) => {
                 for event in self.log.handle_disk(cx, completion) {
                     self.handle_log(cx, event);
@@ -235,7 +155,7 @@ impl LogServer {
             Event::Register(_) => {}
             Event::PeerDown(peer) => {
                 self.pulls.forget(peer);
-                self.index_lookups.forget(peer);
+                self.lookups.forget(peer);
                 self.ids.forget_asker(peer);
                 self.repairs.forget(peer);
                 self.archive.forget(peer);
@@ -243,12 +163,36 @@ impl LogServer {
         }
     }
 
+    fn handle_timer(&mut self, cx: &mut Cx<'_>, timer: LogTimer) {
+        match timer {
+            LogTimer::Spares => self.log.handle_spares_timer(cx),
+            LogTimer::Compact => self.log.handle_compact_timer(cx),
+            LogTimer::Pulls => self.handle_pulls_timer(cx),
+            LogTimer::Finds => self.ids.handle_timer(cx, &self.log, &self.epochs),
+            LogTimer::Witness => self.log.handle_witness_timer(cx),
+            LogTimer::TrimSync => self.trim_sync.handle_timer(cx, &self.log, &self.epochs),
+            LogTimer::Copies => match self.copying.task() {
+                Task::Idle => {}
+                Task::CatchUp(_) => self.handle_copies_timer(cx),
+                Task::Rebuild(_) => self.copying.progress_rebuild(cx),
+                Task::Move(_) => self.copying.ask_for_history(cx, &self.log, &self.epochs),
+            },
+            LogTimer::Repairs => self.handle_repairs_timer(cx),
+            LogTimer::Scrub => self.scrub.handle_timer(cx, &mut self.log, &mut self.lookups),
+            LogTimer::Throttle => self.handle_pace_timer(cx),
+            LogTimer::News => self.handle_news_timer(cx),
+            LogTimer::Ahead => self.handle_ahead_timer(cx),
+            LogTimer::Reload => self.handle_reload_timer(cx),
+            LogTimer::Evict => self.handle_evict_timer(cx),
+        }
+    }
+
     /// Handles an input, and then advances all work that it may have unblocked.
     fn with_progress(&mut self, cx: &mut Cx<'_>, handle: impl FnOnce(&mut Self, &mut Cx<'_>)) {
-        let before = (self.served_limit(), self.log.known_committed());
+        let before = (self.log.served_limit(), self.log.known_committed());
         handle(self, cx);
         if self.log.is_open()
-            && let Some((leader, epoch, lock)) = self.early_lock.take()
+            && let Some((leader, epoch, lock)) = self.epochs.take_early_lock()
         {
             self.handle_lock(cx, leader, epoch, lock);
         }
@@ -256,8 +200,8 @@ impl LogServer {
         self.log.pump(cx);
         self.progress_takeover(cx);
         self.progress_follower(cx);
-        self.progress_trims(cx);
-        self.progress_move(cx);
+        self.trims.progress(cx, &mut self.log, &self.epochs);
+        self.copying.progress_move(cx, &self.log, &self.epochs);
         self.handle_limit(cx, before);
         self.progress_repairs(cx);
         self.log.pump(cx);
@@ -267,9 +211,7 @@ impl LogServer {
     /// Stops accepting pushes, flushes the accepted ones, records a clean stop, and halts with the reason
     /// `stopped`.
     pub fn shut_down(&mut self, cx: &mut Cx<'_>) {
-        if let Some(generation) = &mut self.generation {
-            generation.end();
-        }
+        self.epochs.end_generation();
         self.log.shut_down(cx);
     }
 
@@ -291,40 +233,16 @@ impl LogServer {
         self.copies.check();
         self.repairs.check(self.log.repair_count());
         self.scrub.check();
-        self.index_lookups.check();
+        self.lookups.check();
         self.ids.check();
-        if let Some(generation) = &self.generation {
-            generation.check(&self.log, self.locked);
-        }
-        assert!(
-            !self.log.is_open() || self.locked >= self.log.locked(),
-            "a lock is never forgotten: {} is persisted, {} holds",
-            self.log.locked(),
-            self.locked
-        );
-        assert!(
-            self.log.durable() <= self.log.last(),
-            "I7: {} is durable of {}",
-            self.log.durable(),
-            self.log.last()
-        );
+        self.epochs.check(&self.log);
     }
 
     /// Also checks the invariants that visit every block. Too slow to run after every event.
     pub fn check_all(&self) {
         self.check();
-        self.pulls.check_all(&self.log, self.served_limit());
+        self.pulls.check_all(&self.log, self.log.served_limit());
         self.log.store().check_index();
-    }
-
-    /// The highest version that consumers may see (I11).
-    fn served_limit(&self) -> Version {
-        self.log.known_committed().min(self.log.durable())
-    }
-
-    /// The recruited epoch, which this server puts on its messages. Zero if there is none.
-    fn epoch(&self) -> Epoch {
-        self.generation.as_ref().map_or(Epoch::ZERO, |generation| generation.epoch())
     }
 
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
@@ -332,12 +250,16 @@ impl LogServer {
             return self.hear_while_damaged(cx, from, epoch, message);
         }
         if !self.log.is_open() {
-            return self.hear_while_closed(cx, from, epoch, &message);
+            return self.epochs.hear_while_closed(cx, from, epoch, &message);
         }
         match message {
             Message::Push(push) => self.handle_push(cx, from, epoch, push),
-            Message::Announce(announce) => self.handle_announce(cx, epoch, announce),
-            Message::Confirm(confirm) => self.handle_confirm(cx, from, epoch, confirm),
+            Message::Announce(announce) => {
+                self.epochs.handle_announce(cx, &mut self.log, epoch, announce)
+            }
+            Message::Confirm(confirm) => {
+                self.epochs.handle_confirm(cx, &self.log, from, epoch, confirm)
+            }
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
             Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, *catch_up),
             Message::Copy(copy) => {
@@ -359,7 +281,9 @@ impl LogServer {
                 self.route_copied(cx, from, epoch, CopiedWithEvictions::new(*copied, Vec::new()))
             }
             Message::CopiedWithEvictions(copied) => self.route_copied(cx, from, epoch, *copied),
-            Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
+            Message::PullProbeReply(reply) => {
+                self.copying.handle_probe_reply(cx, &self.epochs, from, reply)
+            }
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
             Message::FetchBlock(fetch) => self.handle_fetch(cx, from, epoch, fetch),
             Message::FetchedBlock(fetched) => self.handle_fetched(cx, from, &fetched),
@@ -372,12 +296,18 @@ impl LogServer {
             Message::Locate(locate) => self.handle_locate(cx, from, locate),
             Message::FindId(find) => self.handle_find_id(cx, from, find),
             Message::Refused(refused) if from.role == Role::Leader => {
-                self.handle_lock_refused(cx, epoch, refused.refusal)
+                self.epochs.handle_lock_refused(cx, epoch, refused.refusal)
             }
             Message::Refused(_) => {}
             other => {
                 let code = Code::NotHere;
-                self.refuse(cx, from, RequestId::ZERO, code, format!("no {} here", other.name()));
+                self.epochs.refuse(
+                    cx,
+                    from,
+                    RequestId::ZERO,
+                    code,
+                    format!("no {} here", other.name()),
+                );
             }
         }
     }
@@ -389,31 +319,11 @@ impl LogServer {
         epoch: Epoch,
         copied: CopiedWithEvictions,
     ) {
-        if self.moves.copier.is_some() {
-            self.handle_history_copied(cx, from, epoch, copied);
-        } else if self.rebuild.is_some() {
-            self.handle_dry_copy(cx, from, epoch, copied.copied);
-        } else {
-            self.handle_copied(cx, from, epoch, copied);
-        }
-    }
-
-    /// Refuses clients' requests and keeps a lock request for later. Drops other messages, which roles
-    /// retransmit.
-    fn hear_while_closed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        epoch: Epoch,
-        message: &Message,
-    ) {
-        if let Message::Lock(lock) = message {
-            let is_newer = self.early_lock.is_none_or(|(_, earlier, _)| epoch >= earlier);
-            if is_newer {
-                self.early_lock = Some((from, epoch, *lock));
-            }
-        } else if let Some(request) = request_of(message) {
-            self.refuse(cx, from, request, Code::Recovering, "the log is being opened");
+        match self.copying.task() {
+            Task::Idle => {}
+            Task::CatchUp(_) => self.handle_copied(cx, from, epoch, copied),
+            Task::Rebuild(_) => self.handle_dry_copy(cx, from, epoch, copied.copied),
+            Task::Move(_) => self.handle_history_copied(cx, from, epoch, copied),
         }
     }
 
@@ -422,11 +332,11 @@ impl LogServer {
             LogEvent::Opened => self.handle_opened(cx),
             LogEvent::Damaged => self.handle_damaged(cx),
             LogEvent::Flushed => {
-                if self.serves() {
+                if self.epochs.serves(&self.log) {
                     self.log.meta_mut().note_served(cx.wall);
                 }
                 self.announce_durable(cx);
-                self.use_gap(cx);
+                self.pulls.use_gap(cx, &self.log);
             }
             LogEvent::StateChanged => self.announce_state(cx),
             LogEvent::Read { id, result } if self.copies.is_reading(id) => {
@@ -439,10 +349,10 @@ impl LogServer {
                 self.handle_id_read(cx, id, result);
             }
             LogEvent::Read { id, result } if self.scrub.is_reading(id) => {
-                self.handle_scrub_read(cx, result);
+                self.scrub.handle_read(cx, &self.log, &mut self.repairs, result);
             }
             LogEvent::Read { id, result } if self.repairs.is_fetching(id) => {
-                self.handle_fetch_read(cx, id, result);
+                self.repairs.handle_fetch_read(cx, &self.log, id, result);
             }
             LogEvent::Read { id, result } => self.handle_read(cx, id, result),
             LogEvent::LookedUp { id, segment, result } => {
@@ -453,21 +363,15 @@ impl LogServer {
     }
 
     fn handle_opened(&mut self, cx: &mut Cx<'_>) {
-        assert!(self.generation.is_none(), "a log is opened once");
-        // A restarted server locks every epoch that it has seen. It has lost the pushes that it had accepted
-        // but not flushed, so it cannot continue that epoch's chain.
-        let seen = self.log.epoch();
-        self.locked_at_open = self.log.locked();
-        let above_seen = if seen == Epoch::ZERO { seen } else { seen.plus(1) };
-        self.locked = self.locked.max(self.log.locked()).max(above_seen);
+        self.epochs.handle_opened(&self.log);
         self.trim_sync.is_due = true;
         self.pulls.begin_life(self.log.last());
         self.begin_reload(cx);
         self.log.begin_loading_times(cx);
-        self.begin_scrub(cx);
+        self.scrub.begin(cx);
         self.handle_evict_timer(cx);
         if cx.knobs.condense_ms > 0 {
-            cx.arm_after(COMPACT, Duration::from_millis(cx.knobs.condense_ms));
+            cx.arm_after(LogTimer::Compact.key(), Duration::from_millis(cx.knobs.condense_ms));
         }
     }
 
@@ -477,7 +381,7 @@ impl LogServer {
         if !self.log.is_open() {
             return;
         }
-        let (limit, known_committed) = (self.served_limit(), self.log.known_committed());
+        let (limit, known_committed) = (self.log.served_limit(), self.log.known_committed());
         if known_committed > before.1 {
             cx.note(Note::KnownCommitted { version: known_committed });
         }
@@ -491,38 +395,6 @@ impl LogServer {
     fn arm_timers(&mut self, cx: &mut Cx<'_>) {
         self.pulls.arm(cx);
         self.ids.arm(cx);
-    }
-
-    fn refuse(
-        &self,
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        request: RequestId,
-        code: Code,
-        detail: impl Into<String>,
-    ) {
-        cx.note(Note::Refused { code });
-        if code == Code::NotHere && self.share.is_some() {
-            cx.mark(Mark::StreamMoved);
-        }
-        let retry_after_ms = if code == Code::Overloaded { OVERLOADED_RETRY_MS } else { 0 };
-        let refusal = Refusal::later(code, detail, retry_after_ms);
-        cx.send(to, self.epoch(), Refused { request, refusal });
-    }
-
-    /// Refuses a role's message, and puts the message's `epoch` on the refusal. A role of another epoch may
-    /// have the sender's address by now, and must not apply the refusal to itself.
-    fn refuse_role(
-        &self,
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        epoch: Epoch,
-        code: Code,
-        detail: impl Into<String>,
-    ) {
-        cx.note(Note::Refused { code });
-        let refusal = Refusal::new(code, detail);
-        cx.send(to, epoch, Refused { request: RequestId::ZERO, refusal });
     }
 }
 
@@ -538,5 +410,10 @@ const fn request_of(message: &Message) -> Option<RequestId> {
     }
 }
 
-/// The retry delay that an `overloaded` refusal suggests, in ms.
-const OVERLOADED_RETRY_MS: u32 = 50;
+/// Refuses a role's message, and puts the message's `epoch` on the refusal. A role of another epoch may
+/// have the sender's address by now, and must not apply the refusal to itself.
+fn refuse_role(cx: &mut Cx<'_>, to: Endpoint, epoch: Epoch, code: Code, detail: impl Into<String>) {
+    cx.note(Note::Refused { code });
+    let refusal = Refusal::new(code, detail);
+    cx.send(to, epoch, Refused { request: RequestId::ZERO, refusal });
+}

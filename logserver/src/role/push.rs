@@ -15,8 +15,9 @@ use common::{
     StreamId, Version,
 };
 
-use super::LogServer;
-use crate::log::{Accepted, AcceptedBlock, fits_segment};
+use super::epoch::Epochs;
+use super::{LogServer, refuse_role};
+use crate::log::{Accepted, AcceptedBlock, Log, fits_segment};
 
 /// A validated push, with its payload split into block bodies.
 #[derive(Clone, Debug)]
@@ -43,26 +44,26 @@ impl LogServer {
         epoch: Epoch,
         push: Push,
     ) {
-        let goes_on = cx.has_bug(InjectedBug::LockedPush) && self.epoch() == epoch;
-        if !self.is_accepting(epoch) && !goes_on {
-            return self.refuse_epoch(cx, from, epoch);
+        let goes_on = cx.has_bug(InjectedBug::LockedPush) && self.epochs.current() == epoch;
+        if !self.epochs.is_accepting(&self.log, epoch) && !goes_on {
+            return self.epochs.refuse_epoch(cx, from, epoch);
         }
-        let generation = self.generation.as_ref().expect("is_accepting looked at it");
+        let generation = self.epochs.generation().expect("is_accepting looked at it");
         if !generation.pushers.contains_key(&from) {
             let detail = format!("{from:?} is no proxy of {epoch}");
-            return self.refuse(cx, from, RequestId::ZERO, Code::NotHere, detail);
+            return self.epochs.refuse(cx, from, RequestId::ZERO, Code::NotHere, detail);
         }
         let bodies = match check_blocks(&push, cx.knobs.segment_bytes) {
             Ok(bodies) => bodies,
             Err((code, detail)) => {
                 let detail = format!("push of {}: {detail}", push.version);
                 cx.note(Note::Warning { code: code.name(), detail: detail.clone() });
-                return self.refuse(cx, from, RequestId::ZERO, code, detail);
+                return self.epochs.refuse(cx, from, RequestId::ZERO, code, detail);
             }
         };
-        self.raise_claim(cx, push.known_committed);
+        self.epochs.raise_claim(cx, &mut self.log, push.known_committed);
         let (version, mut previous) = (push.version, push.previous_version);
-        let generation = self.generation.as_mut().expect("is_accepting looked at it");
+        let generation = self.epochs.generation_mut().expect("is_accepting looked at it");
         if cx.has_bug(InjectedBug::HoleCounts) && version > generation.chain.at() {
             previous = generation.chain.at();
         }
@@ -79,14 +80,15 @@ impl LogServer {
             }
             Offer::Overflow => {
                 let detail = format!("{version} is too far ahead of its predecessor");
-                self.refuse(cx, from, RequestId::ZERO, Code::Overloaded, detail);
+                self.epochs.refuse(cx, from, RequestId::ZERO, Code::Overloaded, detail);
             }
         }
     }
 
     /// Accepts the pushes that are next in the chain, until `unflushed_bytes_max` is reached.
     pub(super) fn take_pushes(&mut self, cx: &mut Cx<'_>) {
-        let Some(generation) = &mut self.generation else { return };
+        let locked = self.epochs.locked();
+        let Some(generation) = self.epochs.generation_mut() else { return };
         if !self.log.is_open() || self.log.is_stopping() {
             return;
         }
@@ -95,9 +97,9 @@ impl LogServer {
         while self.log.appender().unflushed_bytes() < cx.knobs.unflushed_bytes_max {
             let Some((previous, version, checked)) = generation.chain.take_next() else { break };
             assert!(
-                self.locked <= epoch || cx.has_bug(InjectedBug::LockedPush),
+                locked <= epoch || cx.has_bug(InjectedBug::LockedPush),
                 "I8: {version} of {epoch} is taken under {}",
-                self.locked
+                locked
             );
             let CheckedPush { from, push, bodies } = checked;
             if !push.blocks.is_empty() {
@@ -142,10 +144,11 @@ impl LogServer {
     /// durable pushes.
     pub(super) fn announce_durable(&mut self, cx: &mut Cx<'_>) {
         let (durable, state) = (self.log.durable(), self.state());
-        let Some(generation) = &mut self.generation else { return };
+        let locked = self.epochs.locked();
+        let Some(generation) = self.epochs.generation_mut() else { return };
         let epoch = generation.epoch();
         // I8: announce nothing for a locked epoch, because the lock response may already have been sent.
-        if self.locked > epoch || generation.announced >= durable {
+        if locked > epoch || generation.announced >= durable {
             return;
         }
         let before = core::mem::replace(&mut generation.announced, durable);
@@ -159,15 +162,15 @@ impl LogServer {
         }
         // With one log server, a durable version is committed. Consumers need not wait for a proxy (I11).
         if generation.is_alone() || cx.has_bug(InjectedBug::ClaimOwnDurable) {
-            self.raise_claim(cx, durable);
+            self.epochs.raise_claim(cx, &mut self.log, durable);
         }
     }
 
     /// Tells every proxy of the epoch that the log's state has changed.
     pub(super) fn announce_state(&self, cx: &mut Cx<'_>) {
-        let Some(generation) = &self.generation else { return };
+        let Some(generation) = self.epochs.generation() else { return };
         let epoch = generation.epoch();
-        if self.locked > epoch {
+        if self.epochs.locked() > epoch {
             return;
         }
         let durable = generation.announced;
@@ -177,7 +180,7 @@ impl LogServer {
     }
 
     fn acknowledge_again(&self, cx: &mut Cx<'_>, to: Endpoint, version: Version) {
-        let generation = self.generation.as_ref().expect("a push was offered to it");
+        let generation = self.epochs.generation().expect("a push was offered to it");
         let durable = generation.announced;
         // A version that is not durable yet is acknowledged after its flush. A version whose acknowledgement
         // the proxy has confirmed has no `bases`, and needs no response.
@@ -191,16 +194,37 @@ impl LogServer {
         let durable = Durable { durable, acks: vec![ack], state: self.state() };
         cx.send(to, generation.epoch(), durable);
     }
+}
 
-    pub(super) fn handle_announce(&mut self, cx: &Cx<'_>, epoch: Epoch, announce: Announce) {
-        if self.is_accepting(epoch) {
-            self.raise_claim(cx, announce.known_committed);
+impl Epochs {
+    pub(super) fn handle_announce(
+        &mut self,
+        cx: &Cx<'_>,
+        log: &mut Log,
+        epoch: Epoch,
+        announce: Announce,
+    ) {
+        if self.is_accepting(log, epoch) {
+            self.raise_claim(cx, log, announce.known_committed);
         }
+    }
+
+    fn refuse_epoch(&self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
+        if epoch < self.locked() {
+            cx.mark(Mark::PushLocked);
+            let detail = format!("{epoch} is locked by {}", self.locked());
+            refuse_role(cx, from, epoch, Code::Locked, detail);
+        } else if self.takeover().is_none_or(|takeover| takeover.epoch() != epoch) {
+            let detail = format!("{epoch} has not recruited this server");
+            refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
+        }
+        // Otherwise the recruitment is being persisted, and the sender will retransmit.
     }
 
     pub(super) fn handle_confirm(
         &self,
         cx: &mut Cx<'_>,
+        log: &Log,
         from: Endpoint,
         epoch: Epoch,
         confirm: Confirm,
@@ -208,29 +232,17 @@ impl LogServer {
         // A rebuilding log server asks whether its epoch is still the newest. That epoch may be a recovery
         // that has locked this server and is waiting for the rebuild.
         let is_waiting =
-            self.locked == epoch && self.epoch() < epoch && self.locked_end(epoch).is_some();
+            self.locked() == epoch && self.current() < epoch && self.locked_end(epoch).is_some();
         if from.role == Role::LogServer && is_waiting {
-            let durable = self.served_limit();
+            let durable = log.served_limit();
             return cx.send(from, epoch, Confirmed { number: confirm.number, durable });
         }
-        if !self.is_accepting(epoch) {
+        if !self.is_accepting(log, epoch) {
             return self.refuse_epoch(cx, from, epoch);
         }
-        let generation = self.generation.as_ref().expect("is_accepting looked at it");
+        let generation = self.generation().expect("is_accepting looked at it");
         let (number, durable) = (confirm.number, generation.announced);
         cx.send(from, epoch, Confirmed { number, durable });
-    }
-
-    fn refuse_epoch(&self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
-        if epoch < self.locked {
-            cx.mark(Mark::PushLocked);
-            let detail = format!("{epoch} is locked by {}", self.locked);
-            self.refuse_role(cx, from, epoch, Code::Locked, detail);
-        } else if self.takeover.as_ref().is_none_or(|takeover| takeover.epoch() != epoch) {
-            let detail = format!("{epoch} has not recruited this server");
-            self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
-        }
-        // Otherwise the recruitment is being persisted, and the sender will retransmit.
     }
 }
 

@@ -10,6 +10,8 @@ use common::placement::Placement;
 use common::{Code, Cx, Epoch, InjectedBug, Mark, StreamId, Version};
 
 use super::LogServer;
+use super::epoch::Epochs;
+use super::repair::moves::end_other_move;
 use crate::format::meta::RELEASED;
 
 /// This server's assigned streams, according to the newest plan that this incarnation has seen.
@@ -26,41 +28,24 @@ pub(super) struct Share {
 impl LogServer {
     /// Adopts the plan's placement. Must be called before any version of the plan's epoch becomes visible.
     pub(super) fn learn_share(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
-        if self.share.as_ref().is_some_and(|share| share.epoch > plan.epoch) {
+        if self.epochs.share().is_some_and(|share| share.epoch > plan.epoch) {
             return;
         }
-        let is_new = self.share.as_ref().is_none_or(|share| share.epoch < plan.epoch);
+        let is_new = self.epochs.share().is_none_or(|share| share.epoch < plan.epoch);
         let changed_in = plan.seats.configuration().changed_in;
-        let is_checked = changed_in > Epoch::ZERO || self.share.is_some();
-        self.share = (is_checked && !cx.has_bug(InjectedBug::ServeMoved)).then(|| Share {
-            epoch: plan.epoch,
-            changed_in,
-            slot: plan.seats.slot_of(cx.me.node),
-            placement: plan.placement(),
-            previous: plan.previous_placement().filter(|_| plan.is_receiver(cx.me.node)),
-        });
-        if is_new && self.share.is_some() {
+        let is_checked = changed_in > Epoch::ZERO || self.epochs.share().is_some();
+        self.epochs.set_share((is_checked && !cx.has_bug(InjectedBug::ServeMoved)).then(|| {
+            Share {
+                epoch: plan.epoch,
+                changed_in,
+                slot: plan.seats.slot_of(cx.me.node),
+                placement: plan.placement(),
+                previous: plan.previous_placement().filter(|_| plan.is_receiver(cx.me.node)),
+            }
+        }));
+        if is_new && self.epochs.share().is_some() {
             self.refuse_moved_pulls(cx);
         }
-    }
-
-    /// Refuses streams that are not assigned to this server.
-    pub(super) fn check_assigned(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
-        let Some(Share { slot, placement, previous, epoch, .. }) = &self.share else {
-            return Ok(());
-        };
-        let previous = previous.as_ref().filter(|_| self.epoch() < *epoch);
-        let holds =
-            |stream| [placement].into_iter().chain(previous).all(|of| of.holds(*slot, stream));
-        match streams.iter().find(|stream| !holds(**stream)) {
-            Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether a request of `epoch` assumes a placement that has been replaced.
-    pub(super) fn is_before_change(&self, epoch: Epoch) -> bool {
-        self.share.as_ref().is_some_and(|share| epoch < share.changed_in)
     }
 
     /// Frees the space of the streams that the published `plan` does not assign to this server. A plan from
@@ -70,7 +55,7 @@ impl LogServer {
         if plan.epoch < self.log.epoch() {
             return;
         }
-        self.end_other_move(cx, plan);
+        end_other_move(cx, &mut self.log, plan);
         if !plan.seats.is_configured() {
             return;
         }
@@ -91,7 +76,28 @@ impl LogServer {
             .collect();
         for state in &released {
             cx.mark(Mark::StreamReleased);
-            self.moves.release_ticket = self.adopt_trim(state);
+            self.moves.release_ticket = self.trims.adopt(&mut self.log, state);
         }
+    }
+}
+
+impl Epochs {
+    /// Refuses streams that are not assigned to this server.
+    pub(super) fn check_assigned(&self, streams: &[StreamId]) -> Result<(), (Code, String)> {
+        let Some(Share { slot, placement, previous, epoch, .. }) = self.share() else {
+            return Ok(());
+        };
+        let previous = previous.as_ref().filter(|_| self.current() < *epoch);
+        let holds =
+            |stream| [placement].into_iter().chain(previous).all(|of| of.holds(*slot, stream));
+        match streams.iter().find(|stream| !holds(**stream)) {
+            Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a request of `epoch` assumes a placement that has been replaced.
+    pub(super) fn is_before_change(&self, epoch: Epoch) -> bool {
+        self.share().is_some_and(|share| epoch < share.changed_in)
     }
 }

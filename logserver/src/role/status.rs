@@ -74,12 +74,12 @@ impl LogServer {
     /// Returns a snapshot of the server's state.
     #[must_use]
     pub fn status(&self) -> LogStatus {
-        let (log, epoch) = (&self.log, self.epoch());
+        let (log, epoch) = (&self.log, self.epochs.current());
         let standing = if log.is_stopping() {
             Standing::Stopping
         } else if !log.is_open() {
             Standing::Opening
-        } else if self.is_accepting(epoch) {
+        } else if self.epochs.is_accepting(&self.log, epoch) {
             Standing::Serving
         } else {
             Standing::Locked
@@ -87,11 +87,11 @@ impl LogServer {
         LogStatus {
             standing,
             epoch,
-            locked: self.locked,
+            locked: self.epochs.locked(),
             last: log.last(),
             durable: log.durable(),
             known_committed: log.known_committed(),
-            served: self.served_limit(),
+            served: self.log.served_limit(),
             state: self.state(),
             segments: log.store().segment_count() as u64,
             spares: log.spare_count() as u64,
@@ -112,7 +112,7 @@ impl LogServer {
 
     fn waits(&self) -> Vec<String> {
         let mut waits = Vec::new();
-        if let Some(takeover) = &self.takeover {
+        if let Some(takeover) = self.epochs.takeover() {
             waits.push(format!("{} by {} waits for the disk", takeover.word(), takeover.epoch()));
         }
         if let Some(damaged) = self.log.damage() {
@@ -121,8 +121,8 @@ impl LogServer {
                 damaged.detail
             ));
         }
-        waits.extend(self.follower.as_ref().map(Follower::waits));
-        waits.extend(self.moves.copier.as_ref().map(|copier| copier.follower.waits()));
+        waits.extend(self.copying.follower().map(Follower::waits));
+        waits.extend(self.copying.copier().map(|copier| copier.follower.waits()));
         if self.log.state() == LogState::Full {
             waits.push("new commits wait for a trim, or for more room on the disk".to_owned());
         }
@@ -130,17 +130,17 @@ impl LogServer {
             waits.push("a flush waits for a segment".to_owned());
         }
         let early =
-            self.generation.as_ref().map_or(0, |generation| generation.chain.waiting_count());
+            self.epochs.generation().map_or(0, |generation| generation.chain.waiting_count());
         let copies = self.copies.reading_count();
         let trims = self.trims.waiting_count();
         let finds = self.ids.waiting_count();
         let held = self.repairs.held_count();
-        let index_lookups = self.index_lookups.count();
+        let lookups = self.lookups.count();
         for (count, what) in [
             (early, "pushes wait for their predecessor or for room"),
             (trims, "trims wait for the disk"),
             (held, "pulls wait for a damaged block to be repaired"),
-            (index_lookups, "requests wait for places of old blocks"),
+            (lookups, "requests wait for places of old blocks"),
             (self.archive.count(), "requests wait for the archive"),
             (copies, "copies for others wait for the disk"),
             (finds, "lookups of ids wait for a version to be committed"),

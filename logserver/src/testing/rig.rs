@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::disk::File;
-use common::message::*;
+use common::message::{Durable, EpochPlan, Pull, Pulled, Push, PushBlock, Recruit, Serve};
 use common::record::{Record, Section};
 use common::{
-    Cx, Endpoint, Epoch, Event, Filter, Halt, Incarnation, Knobs, Mark, NodeId, Note, Output,
-    Payload, Prng, RequestId, Role, StreamId, Time, Timer, Version, WallTime,
+    Cx, Endpoint, Epoch, Event, Filter, Halt, Incarnation, Knobs, Mark, Message, NodeId, Note,
+    Output, Payload, Prng, RequestId, Role, StreamId, Time, Timer, Version, WallTime,
 };
 
 use super::MemoryDisk;
 use crate::LogServer;
-use crate::role::{AHEAD, NEWS};
+use crate::timer::LogTimer;
+
+use common::message::*;
 
 pub(crate) const NODE: NodeId = NodeId(1);
 /// The distance from the recovery version to an epoch's first version, large enough for any plan.
@@ -132,10 +134,10 @@ impl Rig {
         }
     }
 
-    /// Delivers one event, then fires the `NEWS` and `AHEAD` timers while they are due.
+    /// Delivers one event, then fires the `News` and `Ahead` timers while they are due.
     pub(crate) fn event(&mut self, event: Event) {
         self.run(|server, cx| server.step(cx, event));
-        for timer in [NEWS, AHEAD] {
+        for timer in [LogTimer::News.key(), LogTimer::Ahead.key()] {
             while self.timers.get(&timer).is_some_and(|at| *at <= self.now) {
                 self.timers.remove(&timer);
                 self.run(|server, cx| server.step(cx, Event::Timer(timer)));

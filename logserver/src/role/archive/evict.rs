@@ -13,17 +13,20 @@ use core::time::Duration;
 use common::archive::{Eviction, Request};
 use common::{Cx, LogBug, Version};
 
-use super::Then;
-use crate::role::{EVICT, LogServer};
+use super::{Archive, Then};
+use crate::log::Log;
+use crate::role::LogServer;
+use crate::role::trim::Trims;
+use crate::timer::LogTimer;
 
 impl LogServer {
     pub(in crate::role) fn handle_evict_timer(&mut self, cx: &mut Cx<'_>) {
         let Some(budget_bytes) = self.archive.budget_bytes else { return };
-        cx.arm_after(EVICT, Duration::from_millis(cx.knobs.retransmit_ms));
+        cx.arm_after(LogTimer::Evict.key(), Duration::from_millis(cx.knobs.retransmit_ms));
         // Evictions that wait for the meta would be planned again.
         let is_busy =
             self.trims.has_evictions() || self.archive.is_pending(|of| *of == Then::Evict);
-        if is_busy || !self.may_evict() {
+        if is_busy || !may_evict(&self.log) {
             return;
         }
         if cx.knobs.plants.is_active_in_log(LogBug::EvictedUnarchived) {
@@ -33,7 +36,12 @@ impl LogServer {
                 &self.archive.declined,
                 self.log.state(),
             );
-            return self.begin_evictions(Version::ZERO, evictions);
+            return self.archive.begin_evictions(
+                &mut self.log,
+                &mut self.trims,
+                Version::ZERO,
+                evictions,
+            );
         }
         let archive = &mut self.archive;
         let evictions = self.log.store().plan_evictions(
@@ -49,28 +57,37 @@ impl LogServer {
         let with_start =
             |eviction: Eviction| (self.log.store().freed_through(eviction.stream), eviction);
         // The response to an empty list still has the archived version.
-        self.ask_archive(
+        self.archive.ask(
             cx,
+            &self.epochs,
             Request::Verify(evictions.into_iter().map(with_start).collect()),
             Then::Evict,
         );
     }
+}
 
-    pub(super) fn begin_evictions(&mut self, archived: Version, evictions: Vec<Eviction>) {
-        self.archive.archived = archived;
-        self.archive.declined.append(&mut self.archive.planned);
+impl Archive {
+    pub(super) fn begin_evictions(
+        &mut self,
+        log: &mut Log,
+        trims: &mut Trims,
+        archived: Version,
+        evictions: Vec<Eviction>,
+    ) {
+        self.archived = archived;
+        self.declined.append(&mut self.planned);
         for eviction in evictions {
-            self.archive.declined.remove(&eviction.stream);
-            if self.may_evict() && eviction.last > self.log.store().freed_through(eviction.stream) {
-                let ticket = self.log.persist_eviction(eviction);
-                self.trims.push_eviction(ticket, eviction);
+            self.declined.remove(&eviction.stream);
+            if may_evict(log) && eviction.last > log.store().freed_through(eviction.stream) {
+                let ticket = log.persist_eviction(eviction);
+                trims.push_eviction(ticket, eviction);
             }
         }
     }
+}
 
-    /// The streams of a switch may still be detached again, with their history.
-    fn may_evict(&self) -> bool {
-        let is_attached = self.log.meta().inbound().is_some_and(|of| of.is_attached);
-        self.log.is_open() && !self.log.is_stopping() && !is_attached
-    }
+/// The streams of a switch may still be detached again, with their history.
+fn may_evict(log: &Log) -> bool {
+    let is_attached = log.meta().inbound().is_some_and(|of| of.is_attached);
+    log.is_open() && !log.is_stopping() && !is_attached
 }

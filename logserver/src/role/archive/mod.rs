@@ -19,6 +19,7 @@ use common::message::{Locate, Pull};
 use common::{Code, Cx, Endpoint, Epoch, Peer, RequestId, StreamId, Version};
 
 use super::LogServer;
+use super::epoch::Epochs;
 use super::pull::evicted::{ArchivedPart, EvictedEnds};
 use crate::log::RepairId;
 
@@ -105,6 +106,31 @@ impl Archive {
     fn is_pending(&self, is_it: impl Fn(&Then) -> bool) -> bool {
         self.queued.iter().map(|(_, then)| then).chain(self.running.values().flatten()).any(is_it)
     }
+
+    /// Queues a request, unless it repeats a pending one. Requests without a client go first, and their
+    /// callers limit their number.
+    pub(super) fn ask(&mut self, cx: &mut Cx<'_>, epochs: &Epochs, request: Request, then: Then) {
+        let is_repeat = |other: &Then| {
+            *other == then || then.asker().is_some_and(|of| other.asker() == Some(of))
+        };
+        if self.is_pending(is_repeat) {
+            return;
+        }
+        if !self.is_set {
+            let detail = format!(
+                "these records are in the archive, but {} runs without --archive",
+                cx.me.node
+            );
+            refuse_asker(cx, epochs, &then, Code::Corrupt, detail);
+        } else if then.asker().is_none() {
+            self.queued.push_front((request, then));
+        } else if self.queued.len() < QUEUED_MAX {
+            self.queued.push_back((request, then));
+        } else {
+            let detail = format!("{QUEUED_MAX} requests wait for the archive");
+            refuse_asker(cx, epochs, &then, Code::Overloaded, detail);
+        }
+    }
 }
 
 impl LogServer {
@@ -137,37 +163,7 @@ impl LogServer {
     ) {
         let then = self.archive.running.remove(&id).expect("a request has one response");
         let Some(then) = then.filter(|_| !self.log.is_stopping()) else { return };
-        self.with_progress(cx, |server, cx| match (then, response) {
-            (Then::Repair(id), response) => server.handle_archived_block(cx, id, response),
-            (Then::Evict, Response::Checked(archived, evictions)) => {
-                server.begin_evictions(archived, evictions);
-            }
-            (Then::Pull(from, pull, ends), Response::Blocks(through, blocks)) => {
-                server.complete_from_disk(cx, from, pull, ArchivedPart { ends, through, blocks });
-            }
-            (then, Response::Trimmed(trim)) => server.refuse_removed(cx, &then, trim),
-            // A recovery may have lowered the served limit meanwhile.
-            (then @ Then::Locate(..), Response::Located(version, _))
-                if version > server.served_limit() =>
-            {
-                server.refuse_asker(
-                    cx,
-                    &then,
-                    Code::Recovering,
-                    format!("{version} is not served here yet"),
-                );
-            }
-            (Then::Locate(from, locate), Response::Located(version, offset)) => {
-                server.answer_locate(cx, from, locate, Some((version, offset)));
-            }
-            (Then::Trim { asker, epoch, stream, through }, Response::Located(_, offset)) => {
-                server.trim_evicted(cx, (asker, epoch), stream, through, offset);
-            }
-            (then, Response::Failed(refusal)) => {
-                server.refuse_asker(cx, &then, refusal.code(), refusal.detail)
-            }
-            (then, response) => panic!("{then:?} got {response:?}"),
-        });
+        self.with_progress(cx, |server, cx| server.resume(cx, then, response));
     }
 
     /// How much of the log is evicted.
@@ -180,34 +176,46 @@ impl LogServer {
         }
     }
 
-    /// Queues a request, unless it repeats a pending one. Requests without a client go first, and their
-    /// callers limit their number.
-    pub(super) fn ask_archive(&mut self, cx: &mut Cx<'_>, request: Request, then: Then) {
-        let is_repeat = |other: &Then| {
-            *other == then || then.asker().is_some_and(|of| other.asker() == Some(of))
-        };
-        if self.archive.is_pending(is_repeat) {
-            return;
-        }
-        if !self.archive.is_set {
-            let detail = format!(
-                "these records are in the archive, but {} runs without --archive",
-                cx.me.node
-            );
-            self.refuse_asker(cx, &then, Code::Corrupt, detail);
-        } else if then.asker().is_none() {
-            self.archive.queued.push_front((request, then));
-        } else if self.archive.queued.len() < QUEUED_MAX {
-            self.archive.queued.push_back((request, then));
-        } else {
-            let detail = format!("{QUEUED_MAX} requests wait for the archive");
-            self.refuse_asker(cx, &then, Code::Overloaded, detail);
+    fn resume(&mut self, cx: &mut Cx<'_>, then: Then, response: Response) {
+        match (then, response) {
+            (Then::Repair(id), response) => {
+                self.repairs.handle_archived_block(cx, &mut self.log, id, response)
+            }
+            (Then::Evict, Response::Checked(archived, evictions)) => {
+                self.archive.begin_evictions(&mut self.log, &mut self.trims, archived, evictions);
+            }
+            (Then::Pull(from, pull, ends), Response::Blocks(through, blocks)) => {
+                self.complete_from_disk(cx, from, pull, ArchivedPart { ends, through, blocks });
+            }
+            (then, Response::Trimmed(trim)) => self.refuse_removed(cx, &then, trim),
+            // A recovery may have lowered the served limit meanwhile.
+            (then @ Then::Locate(..), Response::Located(version, _))
+                if version > self.log.served_limit() =>
+            {
+                refuse_asker(
+                    cx,
+                    &self.epochs,
+                    &then,
+                    Code::Recovering,
+                    format!("{version} is not served here yet"),
+                );
+            }
+            (Then::Locate(from, locate), Response::Located(version, offset)) => {
+                self.answer_locate(cx, from, locate, Some((version, offset)));
+            }
+            (Then::Trim { asker, epoch, stream, through }, Response::Located(_, offset)) => {
+                self.trim_evicted(cx, (asker, epoch), stream, through, offset);
+            }
+            (then, Response::Failed(refusal)) => {
+                refuse_asker(cx, &self.epochs, &then, refusal.code(), refusal.detail)
+            }
+            (then, response) => panic!("{then:?} got {response:?}"),
         }
     }
+}
 
-    fn refuse_asker(&self, cx: &mut Cx<'_>, then: &Then, code: Code, detail: String) {
-        if let Some((to, request)) = then.asker() {
-            self.refuse(cx, to, request, code, detail);
-        }
+fn refuse_asker(cx: &mut Cx<'_>, epochs: &Epochs, then: &Then, code: Code, detail: String) {
+    if let Some((to, request)) = then.asker() {
+        epochs.refuse(cx, to, request, code, detail);
     }
 }

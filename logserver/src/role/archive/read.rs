@@ -4,8 +4,9 @@ use common::archive::Request;
 use common::message::{CopiedTrim, Locate, Place};
 use common::{Code, Cx, Endpoint};
 
-use super::Then;
+use super::{Then, refuse_asker};
 use crate::role::LogServer;
+use crate::role::trim::visible_bytes;
 
 impl LogServer {
     /// Refuses a request whose blocks the archive lacks. Only this server's own trims count (I25): the
@@ -30,7 +31,7 @@ impl LogServer {
                 ),
             ),
         };
-        self.refuse_asker(cx, then, code, detail);
+        refuse_asker(cx, &self.epochs, then, code, detail);
     }
 
     /// Passes a seek to the archive if its target may be among the evicted blocks. Returns whether it did.
@@ -45,7 +46,7 @@ impl LogServer {
             Place::Time(time) if time <= evicted.eviction.commit_time => locate.place,
             Place::Offset(offset) if offset < evicted.eviction.end_offset => locate.place,
             Place::Bytes(kept) => {
-                let local_bytes = self.visible_bytes(locate.stream);
+                let local_bytes = visible_bytes(&self.log, locate.stream);
                 let Some(rest) = kept.checked_sub(local_bytes) else { return false };
                 Place::Bytes(rest)
             }
@@ -53,7 +54,7 @@ impl LogServer {
         };
         let start = (evicted.trim.through, evicted.trim.first_offset);
         let request = Request::Locate { eviction: evicted.eviction, start, place };
-        self.ask_archive(cx, request, Then::Locate(from, locate));
+        self.archive.ask(cx, &self.epochs, request, Then::Locate(from, locate));
         true
     }
 }

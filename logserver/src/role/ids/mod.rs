@@ -31,12 +31,14 @@ use common::{
 
 use self::reload::IdReload;
 use self::scopes::Scopes;
+use super::LogServer;
+use super::epoch::Epochs;
 use super::lookup::Then;
 use super::repair::block::Finder;
-use super::{FINDS, LogServer};
 use crate::log::index::BlockRef;
 use crate::log::store::disk_index::Found;
-use crate::log::{ReadFailure, ReadId};
+use crate::log::{Log, ReadFailure, ReadId};
+use crate::timer::LogTimer;
 
 /// Bytes of a section's entry in a record's value.
 const SECTION_BYTES: usize = 16;
@@ -146,6 +148,54 @@ impl Ids {
         self.forgotten_through = self.forgotten_through.max(version);
     }
 
+    pub(super) fn handle_timer(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        self.armed = None;
+        while let Some((deadline, key)) = self.deadlines.first().copied() {
+            if deadline > cx.now {
+                break;
+            }
+            self.deadlines.remove(&(deadline, key));
+            let waiting = self.waiting.remove(&key).expect("a deadline is of a request");
+            let (at_least, limit) = (waiting.find.at_least, log.served_limit());
+            let detail = match self.reload.left() {
+                None => format!("{at_least} is not known committed; the log is at {limit}"),
+                Some((from, to)) => format!("ids from {from} to {to} are being read back"),
+            };
+            epochs.refuse(cx, waiting.from, waiting.find.request, Code::Recovering, detail);
+        }
+    }
+
+    /// Sends the result. An application's id is reported as unused only if no unexpired id of its scope was
+    /// evicted or unreadable, because that id might have been the requested one.
+    fn tell_found(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &Log,
+        epochs: &Epochs,
+        to: Endpoint,
+        FindId { request, id, .. }: FindId,
+        found: Option<FoundId>,
+        through: Version,
+    ) {
+        let scope = self.scope_of(to, id);
+        let expired = self.trimmed_through.max(log.store().trimmed_through(StreamId::IDS));
+        let (unread, evicted) = (self.forgotten_through, self.known.evicted_through(scope));
+        if found.is_none() && scope.is_application && evicted > expired {
+            let detail = format!(
+                "this principal's idempotency ids through {evicted} were evicted, so a repeat cannot be \
+                 ruled out; application_ids_max is {}",
+                cx.knobs.application_ids_max
+            );
+            return epochs.refuse(cx, to, request, Code::LimitExceeded, detail);
+        }
+        if found.is_none() && scope.is_application && unread > expired {
+            let detail = format!("idempotency ids through {unread} could not be read");
+            return epochs.refuse(cx, to, request, Code::Corrupt, detail);
+        }
+        let forgotten_through = expired.max(unread).max(evicted);
+        cx.send(to, epochs.current(), IdFound { request, found, through, forgotten_through });
+    }
+
     pub(super) fn check(&self) {
         self.known.check();
         self.reload.check();
@@ -159,8 +209,8 @@ impl Ids {
         }
         self.armed = first;
         match first {
-            Some(deadline) => cx.arm(FINDS, deadline),
-            None => cx.disarm(FINDS),
+            Some(deadline) => cx.arm(LogTimer::Finds.key(), deadline),
+            None => cx.disarm(LogTimer::Finds.key()),
         }
     }
 }
@@ -172,19 +222,19 @@ impl LogServer {
     }
 
     pub(super) fn handle_find_id(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId) {
-        let limit = self.served_limit();
+        let limit = self.log.served_limit();
         if limit < find.at_least && cx.has_bug(InjectedBug::FindTooEarly) {
             let (found, forgotten_through) = (None, Version::ZERO);
             let (request, through) = (find.request, find.at_least);
             let answer = IdFound { request, found, through, forgotten_through };
-            return cx.send(from, self.epoch(), answer);
+            return cx.send(from, self.epochs.current(), answer);
         }
         if limit >= find.at_least && !self.ids.is_reloading() {
             return self.answer_find(cx, from, find, limit);
         }
         if self.ids.waiting.len() as u64 >= cx.knobs.pulls_waiting_max {
             let detail = format!("{} lookups of ids wait", self.ids.waiting.len());
-            return self.refuse(cx, from, find.request, Code::Overloaded, detail);
+            return self.epochs.refuse(cx, from, find.request, Code::Overloaded, detail);
         }
         let deadline = cx.now.plus(Duration::from_millis(cx.knobs.pull_wait_ms_max));
         let key = (find.at_least, self.ids.next);
@@ -205,36 +255,23 @@ impl LogServer {
         }
     }
 
-    pub(super) fn handle_finds_timer(&mut self, cx: &mut Cx<'_>) {
-        self.ids.armed = None;
-        while let Some((deadline, key)) = self.ids.deadlines.first().copied() {
-            if deadline > cx.now {
-                break;
-            }
-            self.ids.deadlines.remove(&(deadline, key));
-            let waiting = self.ids.waiting.remove(&key).expect("a deadline is of a request");
-            let (at_least, limit) = (waiting.find.at_least, self.served_limit());
-            let detail = match self.ids.reload.left() {
-                None => format!("{at_least} is not known committed; the log is at {limit}"),
-                Some((from, to)) => format!("ids from {from} to {to} are being read back"),
-            };
-            self.refuse(cx, waiting.from, waiting.find.request, Code::Recovering, detail);
-        }
-    }
-
     /// Responds to a `FindId`, after reading the id's record if necessary.
     fn answer_find(&mut self, cx: &mut Cx<'_>, from: Endpoint, find: FindId, through: Version) {
-        if let Err((code, detail)) = self.check_assigned(&[StreamId::IDS]) {
-            return self.refuse(cx, from, find.request, code, detail);
+        if let Err((code, detail)) = self.epochs.check_assigned(&[StreamId::IDS]) {
+            return self.epochs.refuse(cx, from, find.request, code, detail);
         }
         // A recovery may still replace the versions above `through`.
         let Some(version) = self.ids.find(from, find.id, through) else {
-            return self.tell_found(cx, from, find, None, through);
+            return self.ids.tell_found(cx, &self.log, &self.epochs, from, find, None, through);
         };
         let block = match self.log.store().block(StreamId::IDS, version) {
             Ok(Some(block)) => block,
-            Ok(None) => return self.tell_found(cx, from, find, None, through),
-            Err(missing) => return self.suspend_request(cx, missing, (from, self.epoch()), find),
+            Ok(None) => {
+                return self.ids.tell_found(cx, &self.log, &self.epochs, from, find, None, through);
+            }
+            Err(missing) => {
+                return self.suspend_request(cx, missing, (from, self.epochs.current()), find);
+            }
         };
         let asked = Asked { from, find, through, block };
         if let Some(body) = self.log.tail().body(StreamId::IDS, version) {
@@ -243,7 +280,7 @@ impl LogServer {
         }
         if self.ids.reading.len() >= READING_MAX {
             let detail = format!("{READING_MAX} lookups of ids read");
-            return self.refuse(cx, from, find.request, Code::Overloaded, detail);
+            return self.epochs.refuse(cx, from, find.request, Code::Overloaded, detail);
         }
         let read = self.log.read(cx, vec![(StreamId::IDS, block)]);
         self.ids.reading.insert(read, asked);
@@ -264,9 +301,9 @@ impl LogServer {
             }
             // The client retries: the block may be repaired by then, or another replica responds.
             Err(failures) => {
-                self.find_damage(cx, &failures, Finder::Ids);
+                self.repairs.find_damage(cx, &self.log, &failures, Finder::Ids);
                 let (to, request) = (asked.from, asked.find.request);
-                self.refuse(cx, to, request, Code::Recovering, failures[0].to_string());
+                self.epochs.refuse(cx, to, request, Code::Recovering, failures[0].to_string());
             }
         }
     }
@@ -276,72 +313,16 @@ impl LogServer {
         let Asked { from, find, through, block } = asked;
         // The id may have been dropped or trimmed during the read.
         if self.ids.find(from, find.id, through) != Some(block.version) {
-            return self.answer_find(cx, from, find, through.min(self.served_limit()));
+            return self.answer_find(cx, from, find, through.min(self.log.served_limit()));
         }
-        match self.found_in(find.id, &block, &body) {
-            Ok(found) => self.tell_found(cx, from, find, found, through),
-            Err(missing) => self.seek(cx, missing, Then::Tell { asked, body }),
-        }
-    }
-
-    /// The position and offsets that a block records for `id`.
-    fn found_in(
-        &self,
-        id: IdempotencyId,
-        block: &BlockRef,
-        body: &Bytes,
-    ) -> Found<Option<FoundId>> {
-        let mut found = None;
-        let parsed = parse_block(body, |index, of, record| {
-            if of == id {
-                found = Some((index, Bytes::copy_from_slice(record.value)));
+        match found_in(&self.log, find.id, &block, &body) {
+            Ok(found) => {
+                self.ids.tell_found(cx, &self.log, &self.epochs, from, find, found, through)
             }
-        });
-        parsed.expect("it was parsed when it was entered");
-        let Some((index, mut value)) = found else { return Ok(None) };
-        let mut named = Vec::with_capacity(value.len() / SECTION_BYTES);
-        while value.has_remaining() {
-            let (stream, ordinal, _) = (value.get_u64_le(), value.get_u32_le(), value.get_u32_le());
-            named.push((StreamId(stream), ordinal));
+            Err(missing) => {
+                self.lookups.seek(cx, &mut self.log, missing, Then::Tell { asked, body })
+            }
         }
-        let streams: Vec<StreamId> = named.iter().map(|(stream, _)| *stream).collect();
-        let blocks = self.log.store().blocks_at(block.version, &streams)?;
-        let sections = named.into_iter().zip(blocks).map(|((stream, ordinal), records)| {
-            let base_offset = records.map(|records| records.base_offset.plus(u64::from(ordinal)));
-            FoundSection { stream, base_offset }
-        });
-        let position = Position { version: block.version, index };
-        let commit_time = block.commit_time;
-        Ok(Some(FoundId { position, commit_time, sections: sections.collect() }))
-    }
-
-    /// Sends the result. An application's id is reported as unused only if no unexpired id of its scope was
-    /// evicted or unreadable, because that id might have been the requested one.
-    fn tell_found(
-        &mut self,
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        FindId { request, id, .. }: FindId,
-        found: Option<FoundId>,
-        through: Version,
-    ) {
-        let scope = self.ids.scope_of(to, id);
-        let expired = self.ids.trimmed_through.max(self.log.store().trimmed_through(StreamId::IDS));
-        let (unread, evicted) = (self.ids.forgotten_through, self.ids.known.evicted_through(scope));
-        if found.is_none() && scope.is_application && evicted > expired {
-            let detail = format!(
-                "this principal's idempotency ids through {evicted} were evicted, so a repeat cannot be \
-                 ruled out; application_ids_max is {}",
-                cx.knobs.application_ids_max
-            );
-            return self.refuse(cx, to, request, Code::LimitExceeded, detail);
-        }
-        if found.is_none() && scope.is_application && unread > expired {
-            let detail = format!("idempotency ids through {unread} could not be read");
-            return self.refuse(cx, to, request, Code::Corrupt, detail);
-        }
-        let forgotten_through = expired.max(unread).max(evicted);
-        cx.send(to, self.epoch(), IdFound { request, found, through, forgotten_through });
     }
 
     /// Forgets the expired ids and trims their stream, so that their segments can be recycled.
@@ -351,7 +332,7 @@ impl LogServer {
         if through.0 < self.ids.trimmed_through.0 + life / TRIMS_A_LIFE {
             return;
         }
-        if self.follower.is_some() {
+        if self.copying.follower().is_some() {
             // During catch-up, trims arrive with the copied versions.
             return;
         }
@@ -379,4 +360,35 @@ fn parse_block(
         }
     });
     parsed.map_err(|error| error.to_string()).and(checked)
+}
+
+/// The position and offsets that a block records for `id`.
+fn found_in(
+    log: &Log,
+    id: IdempotencyId,
+    block: &BlockRef,
+    body: &Bytes,
+) -> Found<Option<FoundId>> {
+    let mut found = None;
+    let parsed = parse_block(body, |index, of, record| {
+        if of == id {
+            found = Some((index, Bytes::copy_from_slice(record.value)));
+        }
+    });
+    parsed.expect("it was parsed when it was entered");
+    let Some((index, mut value)) = found else { return Ok(None) };
+    let mut named = Vec::with_capacity(value.len() / SECTION_BYTES);
+    while value.has_remaining() {
+        let (stream, ordinal, _) = (value.get_u64_le(), value.get_u32_le(), value.get_u32_le());
+        named.push((StreamId(stream), ordinal));
+    }
+    let streams: Vec<StreamId> = named.iter().map(|(stream, _)| *stream).collect();
+    let blocks = log.store().blocks_at(block.version, &streams)?;
+    let sections = named.into_iter().zip(blocks).map(|((stream, ordinal), records)| {
+        let base_offset = records.map(|records| records.base_offset.plus(u64::from(ordinal)));
+        FoundSection { stream, base_offset }
+    });
+    let position = Position { version: block.version, index };
+    let commit_time = block.commit_time;
+    Ok(Some(FoundId { position, commit_time, sections: sections.collect() }))
 }

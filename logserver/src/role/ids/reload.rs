@@ -24,11 +24,12 @@ use common::{Cx, InjectedBug, Mark, SegmentId, StreamId, Version};
 
 use crate::log::index::BlockRef;
 use crate::log::{ReadFailure, ReadId};
+use crate::role::LogServer;
 use crate::role::ids::Ids;
 use crate::role::lookup::Then;
 use crate::role::pull::gather::gather;
 use crate::role::repair::block::Finder;
-use crate::role::{LogServer, RELOAD};
+use crate::timer::LogTimer;
 
 /// The maximum number of blocks in one read.
 const BLOCKS_MAX: usize = 256;
@@ -143,7 +144,7 @@ impl LogServer {
                 Ok(found) => found,
                 Err(missing) => {
                     self.ids.reload.step = Step::Seeking;
-                    return self.seek(cx, missing, Then::IdReload);
+                    return self.lookups.seek(cx, &mut self.log, missing, Then::IdReload);
                 }
             };
             if found.blocks.is_empty() {
@@ -182,7 +183,7 @@ impl LogServer {
                 self.ids.reload.after = self.ids.reload.after.max(last);
             }
             Err(failures) => {
-                self.find_damage(cx, &failures, Finder::Ids);
+                self.repairs.find_damage(cx, &self.log, &failures, Finder::Ids);
                 let is_bad = |block: &BlockRef| failures.iter().any(|bad| bad.block == *block);
                 let good = blocks.iter().take_while(|block| !is_bad(block)).count();
                 assert!(good < blocks.len(), "I16: none of {} blocks failed", blocks.len());
@@ -201,7 +202,8 @@ impl LogServer {
         reload.tries += 1;
         if reload.tries < TRIES_MAX {
             reload.step = Step::Resting;
-            return cx.arm_after(RELOAD, Duration::from_millis(cx.knobs.mend_retry_ms));
+            return cx
+                .arm_after(LogTimer::Reload.key(), Duration::from_millis(cx.knobs.mend_retry_ms));
         }
         (reload.tries, reload.count_max) = (0, None);
         reload.after = reload.after.max(lost.min(reload.through));
@@ -229,7 +231,7 @@ impl LogServer {
         for (version, body) in core::mem::take(&mut self.ids.reload.behind) {
             self.ids.enter(cx, version, &body);
         }
-        let limit = self.served_limit();
+        let limit = self.log.served_limit();
         self.wake_finds(cx, limit);
     }
 }

@@ -25,10 +25,12 @@ use common::message::Pull;
 use common::packed::unpacked_bytes;
 use common::{Cx, Endpoint, Mark, Peer, Time, Version};
 
-use super::gather::{Gathered, Room};
+use super::evicted::needs_archive;
+use super::gather::{Gathered, Room, has_in_tail};
+use crate::role::LogServer;
 use crate::role::lookup::Then;
-use crate::role::pull::{READING_MAX, Reading, Wanted, bytes_max_of};
-use crate::role::{AHEAD, LogServer};
+use crate::role::pull::{Pulls, READING_MAX, Reading, Wanted, bytes_max_of, judge_trims, plan_of};
+use crate::timer::LogTimer;
 
 /// The maximum number of responses being read or kept ahead for one consumer. The disk needs enough work
 /// while a response is in transit.
@@ -186,10 +188,10 @@ impl LogServer {
         let through = answer.through;
         if let Some(rest) = rest
             && pull.wait_ms > 0
-            && self.has_room_ahead(cx, rest.bytes)
+            && self.pulls.has_room_ahead(cx, rest.bytes)
         {
             cx.mark(Mark::PullSplit);
-            self.keep_ahead(cx, from, Pull { after: through, ..pull.clone() }, rest);
+            self.pulls.keep_ahead(cx, from, Pull { after: through, ..pull.clone() }, rest);
         }
         let bodies = answer.bodies(bodies);
         self.answer_pull(cx, from, &pull, answer, &bodies);
@@ -204,7 +206,7 @@ impl LogServer {
         }
         if self.pulls.pace.is_busy(cx.now) {
             self.pulls.ahead.plans.push_back((from, pull, after));
-            cx.arm(AHEAD, cx.now);
+            cx.arm(LogTimer::Ahead.key(), cx.now);
         } else {
             self.read_ahead(cx, from, pull, after);
         }
@@ -215,16 +217,67 @@ impl LogServer {
             self.read_ahead(cx, from, pull, after);
         }
         if !self.pulls.ahead.plans.is_empty() {
-            cx.arm(AHEAD, cx.now);
+            cx.arm(LogTimer::Ahead.key(), cx.now);
         }
     }
 
+    /// Begins to read the consumer's next response after `after`, if it needs the disk and the limits allow.
+    pub(in crate::role) fn read_ahead(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        pull: Pull,
+        after: Version,
+    ) {
+        assert!(after >= pull.after, "{after} lies before the pull's {}", pull.after);
+        if self.lookups.is_ahead_of(from) {
+            return;
+        }
+        let (count, end) = self.pulls.extent_ahead(from, &pull, after);
+        let next = Pull { after: end, ..pull.clone() };
+        let has_place =
+            count < ANSWERS_MAX && !self.pulls.is_reading_full(&self.lookups, READING_MAX / 2);
+        if !has_place
+            || judge_trims(&self.log, &self.epochs, &next).is_err()
+            || needs_archive(&self.log, &next)
+        {
+            return;
+        }
+        let room = self.pulls.pace.read_room(cx);
+        let mut answer = match plan_of(cx, &self.log, &next, &next.streams, room.bytes) {
+            Ok(answer) => answer,
+            Err(missing) => {
+                return self.lookups.seek(
+                    cx,
+                    &mut self.log,
+                    missing,
+                    Then::Ahead { from, pull, after: end },
+                );
+            }
+        };
+        // The versions that exceed the read budget are gathered again later.
+        answer.split_off(room);
+        let is_on_disk = !answer.blocks.is_empty() && !has_in_tail(&self.log, &answer);
+        if !is_on_disk || !self.pulls.has_room_ahead(cx, answer.read_bytes()) {
+            return;
+        }
+        self.pulls.begin_read(
+            cx,
+            &mut self.log,
+            Reading { from, pull: next, answer, archived: Vec::new(), wanted: Wanted::Ahead },
+        );
+        // The limits may allow one more response.
+        self.plan_ahead(cx, from, pull, after);
+    }
+}
+
+impl Pulls {
     /// The number of consecutive responses after `after` that are kept or being read for this consumer, and
     /// the version at which the last one ends.
     fn extent_ahead(&self, from: Endpoint, pull: &Pull, after: Version) -> (usize, Version) {
-        let kept = self.pulls.ahead.kept.iter();
+        let kept = self.ahead.kept.iter();
         let kept = kept.map(|kept| (kept.from, &kept.pull, &kept.read.answer));
-        let reading = self.pulls.reading.values();
+        let reading = self.reading.values();
         let reading = reading.filter(|reading| reading.wanted == Wanted::Ahead);
         let all = kept.chain(reading.map(|reading| (reading.from, &reading.pull, &reading.answer)));
         let its =
@@ -238,66 +291,21 @@ impl LogServer {
         its.iter().fold((0, after), follow)
     }
 
-    /// Begins to read the consumer's next response after `after`, if it needs the disk and the limits allow.
-    pub(in crate::role) fn read_ahead(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        pull: Pull,
-        after: Version,
-    ) {
-        assert!(after >= pull.after, "{after} lies before the pull's {}", pull.after);
-        if self.index_lookups.is_ahead_of(from) {
-            return;
-        }
-        let (count, end) = self.extent_ahead(from, &pull, after);
-        let next = Pull { after: end, ..pull.clone() };
-        let has_place = count < ANSWERS_MAX && !self.is_reading_full(READING_MAX / 2);
-        if !has_place || self.judge_trims(&next).is_err() || self.needs_archive(&next) {
-            return;
-        }
-        let room = self.pulls.pace.read_room(cx);
-        let mut answer = match self.plan_of(cx, &next, &next.streams, room.bytes) {
-            Ok(answer) => answer,
-            Err(missing) => {
-                return self.seek(cx, missing, Then::Ahead { from, pull, after: end });
-            }
-        };
-        // The versions that exceed the read budget are gathered again later.
-        answer.split_off(room);
-        let is_on_disk = !answer.blocks.is_empty() && !self.has_in_tail(&answer);
-        if !is_on_disk || !self.has_room_ahead(cx, answer.read_bytes()) {
-            return;
-        }
-        self.begin_read(
-            cx,
-            Reading { from, pull: next, answer, archived: Vec::new(), wanted: Wanted::Ahead },
-        );
-        // The limits may allow one more response.
-        self.plan_ahead(cx, from, pull, after);
-    }
-
     /// Whether `bytes` more may be read ahead. Evicts expired responses if they do not fit.
     fn has_room_ahead(&mut self, cx: &Cx<'_>, bytes: u64) -> bool {
-        let reading = self.pulls.reading.values();
+        let reading = self.reading.values();
         let reading = reading.filter(|reading| reading.wanted != Wanted::Now);
         let reading_bytes: u64 = reading.map(|reading| reading.answer.read_bytes()).sum();
         let wanted = reading_bytes + bytes;
-        if self.pulls.ahead.bytes + wanted > cx.knobs.read_ahead_bytes_max {
-            self.pulls.ahead.retain(|kept| kept.since.plus(LIFE) > cx.now);
+        if self.ahead.bytes + wanted > cx.knobs.read_ahead_bytes_max {
+            self.ahead.retain(|kept| kept.since.plus(LIFE) > cx.now);
         }
-        self.pulls.ahead.bytes + wanted <= cx.knobs.read_ahead_bytes_max
+        self.ahead.bytes + wanted <= cx.knobs.read_ahead_bytes_max
     }
 
     /// Keeps a response until it is requested.
-    pub(in crate::role) fn keep_ahead(
-        &mut self,
-        cx: &Cx<'_>,
-        from: Endpoint,
-        pull: Pull,
-        read: Read,
-    ) {
-        let ahead = &mut self.pulls.ahead;
+    pub(super) fn keep_ahead(&mut self, cx: &Cx<'_>, from: Endpoint, pull: Pull, read: Read) {
+        let ahead = &mut self.ahead;
         assert!(
             ahead.bytes + read.bytes <= cx.knobs.read_ahead_bytes_max
                 && read.answer.through > pull.after,

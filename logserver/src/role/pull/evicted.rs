@@ -12,10 +12,12 @@ use common::{Cx, Endpoint, Mark, SegmentId, StreamId, Version};
 
 use super::ahead::Read;
 use super::gather::Gathered;
-use super::{READING_WITH_ARCHIVE_MAX, Reading, Wanted, bytes_max_of};
-use crate::log::Edition;
+use super::{
+    Pulls, READING_WITH_ARCHIVE_MAX, Reading, Wanted, bytes_max_of, gather_for, judge_trims,
+};
 use crate::log::index::BlockRef;
 use crate::log::store::disk_index::Found;
+use crate::log::{Edition, Log};
 use crate::role::{self, LogServer, lookup};
 
 /// The evicted streams of a pull, ascending, each with its last evicted version.
@@ -31,12 +33,6 @@ pub(in crate::role) struct ArchivedPart {
 }
 
 impl LogServer {
-    /// Whether the next blocks of a pull are not all on the disk.
-    pub(super) fn needs_archive(&self, pull: &Pull) -> bool {
-        pull.after < self.served_limit()
-            && self.log.store().evicted_after(&pull.streams, pull.after).next().is_some()
-    }
-
     pub(super) fn pull_from_archive(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
         let evictions = Vec::from_iter(self.log.store().evicted_after(&pull.streams, pull.after));
         let newest = evictions.iter().max_by_key(|eviction| eviction.last);
@@ -45,15 +41,22 @@ impl LogServer {
         // The pull has missed nothing through a stream's trim, but the archive cannot tell.
         let starts =
             ends.iter().map(|(id, _)| (*id, pull.after.max(self.log.store().trimmed_through(*id))));
-        let through = newest.last.min(self.served_limit());
+        let through = newest.last.min(self.log.served_limit());
         // Archived blocks beyond the disk's part would be read in vain.
-        let through =
-            self.plan_local(cx, &pull, &ends, through).map_or(through, |local| local.through);
+        let through = self
+            .pulls
+            .plan_local(cx, &self.log, &pull, &ends, through)
+            .map_or(through, |local| local.through);
         let mut read = archive::Read::new(starts.collect(), through, bytes_max_of(cx, &pull));
         read.needs = Some((newest.archive, newest.last));
         read.time_range = pull.filter.time_range();
         read.ends.clone_from(&ends);
-        self.ask_archive(cx, Request::Read(read), role::archive::Then::Pull(from, pull, ends));
+        self.archive.ask(
+            cx,
+            &self.epochs,
+            Request::Read(read),
+            role::archive::Then::Pull(from, pull, ends),
+        );
     }
 
     /// Adds the blocks on the disk to the archive's part, and responds.
@@ -72,30 +75,44 @@ impl LogServer {
             part.ends.iter().any(|(id, end)| self.log.store().freed_through(*id) < *end);
         if has_evicted_more
             || has_regained
-            || part.through > self.served_limit()
-            || self.judge_trims(&pull).is_err()
+            || part.through > self.log.served_limit()
+            || judge_trims(&self.log, &self.epochs, &pull).is_err()
         {
             return self.serve_again(cx, from, pull);
         }
         cx.mark(Mark::ArchiveRead);
-        match self.plan_local(cx, &pull, &part.ends, part.through) {
+        match self.pulls.plan_local(cx, &self.log, &pull, &part.ends, part.through) {
             Ok(answer) if answer.blocks.is_empty() => {
                 self.answer_read(cx, from, pull, merge(answer, Vec::new(), part.blocks));
             }
-            _ if self.is_reading_full(READING_WITH_ARCHIVE_MAX) => self.pulls.enqueue(from, pull),
-            Err(missing) => self.seek(cx, missing, lookup::Then::Complete { from, pull, part }),
+            _ if self.pulls.is_reading_full(&self.lookups, READING_WITH_ARCHIVE_MAX) => {
+                self.pulls.enqueue(from, pull)
+            }
+            Err(missing) => self.lookups.seek(
+                cx,
+                &mut self.log,
+                missing,
+                lookup::Then::Complete { from, pull, part },
+            ),
             Ok(answer) => {
                 cx.mark(Mark::ArchiveReadMerged);
                 let archived = part.blocks;
-                self.begin_read(cx, Reading { from, pull, answer, archived, wanted: Wanted::Now });
+                self.pulls.begin_read(
+                    cx,
+                    &mut self.log,
+                    Reading { from, pull, answer, archived, wanted: Wanted::Now },
+                );
             }
         }
     }
+}
 
+impl Pulls {
     /// Selects the blocks through `limit` that are not evicted, as far as one read allows.
     fn plan_local(
         &self,
         cx: &Cx<'_>,
+        log: &Log,
         pull: &Pull,
         ends: &EvictedEnds,
         limit: Version,
@@ -106,9 +123,9 @@ impl LogServer {
             return Ok(Gathered { through: limit, ..Gathered::default() });
         }
         // Only for a waiting consumer is the rest of a read kept.
-        let pace = &self.pulls.pace;
+        let pace = &self.pace;
         let room = if pull.wait_ms > 0 { pace.read_room(cx) } else { pace.answer_room(cx) };
-        let mut answer = self.gather_for(cx, pull, &streams, limit, room.bytes)?;
+        let mut answer = gather_for(cx, log, pull, &streams, limit, room.bytes)?;
         answer.split_off(room);
         Ok(answer)
     }
@@ -161,4 +178,10 @@ pub(super) fn merge(local: Gathered, bodies: Vec<Bytes>, archived: Vec<ArchivedB
 fn end_of(ends: &EvictedEnds, stream: StreamId) -> Version {
     let found = ends.binary_search_by_key(&stream, |(stream, _)| *stream);
     found.map_or(Version::ZERO, |index| ends[index].1)
+}
+
+/// Whether the next blocks of a pull are not all on the disk.
+pub(super) fn needs_archive(log: &Log, pull: &Pull) -> bool {
+    pull.after < log.served_limit()
+        && log.store().evicted_after(&pull.streams, pull.after).next().is_some()
 }

@@ -11,8 +11,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
-use common::message::PulledVersion;
-use common::{StreamId, TimeRange, Version};
+use common::message::{PulledBlock, PulledVersion};
+use common::{Payload, StreamId, TimeRange, Version};
 
 use crate::log::index::BlockRef;
 use crate::log::store::disk_index::{Found, Part};
@@ -254,6 +254,40 @@ const ENTRY_BYTES: u64 = 32;
 /// The bytes charged to a response for a block.
 fn cost(block: &BlockRef) -> u64 {
     u64::from(block.bytes) + ENTRY_BYTES
+}
+
+/// Whether all bodies of a response are in the tail.
+pub(in crate::role) fn has_in_tail(log: &Log, answer: &Gathered) -> bool {
+    let tail = log.tail();
+    answer.blocks.iter().all(|(stream, block)| tail.body(*stream, block.version).is_some())
+}
+
+/// Builds a response's block list and payload. Bodies that are not in `bodies` come from the tail.
+pub(in crate::role) fn join(
+    log: &Log,
+    answer: &Gathered,
+    bodies: &BTreeMap<(StreamId, Version), Bytes>,
+) -> (Vec<PulledBlock>, Payload) {
+    let mut payload = Payload::new();
+    let mut blocks = Vec::with_capacity(answer.blocks.len());
+    for (stream, block) in &answer.blocks {
+        blocks.push(PulledBlock {
+            stream: *stream,
+            base_offset: block.base_offset,
+            record_count: block.record_count,
+            bytes: block.bytes,
+            checksum: block.checksum,
+        });
+        match bodies.get(&(*stream, block.version)) {
+            Some(body) => payload.push(body.clone()),
+            None => {
+                let body = log.tail().body(*stream, block.version);
+                let body = body.expect("what was not read is in the tail");
+                body.pieces().iter().for_each(|piece| payload.push(piece.clone()));
+            }
+        }
+    }
+    (blocks, payload)
 }
 
 #[cfg(test)]

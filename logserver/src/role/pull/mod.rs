@@ -31,23 +31,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::archive::{self, ArchivedBlock};
-use common::message::{Pull, Pulled, PulledBlock, Pulling};
+use common::message::{Pull, Pulled, Pulling};
 use common::packed::unpacked_bytes;
 use common::{
-    Code, Cx, Endpoint, InjectedBug, LogBug, Mark, Note, Payload, Peer, RequestId, Role, StreamId,
-    Time, Version,
+    Code, Cx, Endpoint, InjectedBug, LogBug, Mark, Note, Peer, RequestId, Role, StreamId, Time,
+    Version,
 };
 
 use self::ahead::{Ahead, Read};
 use self::filtering::{Filtered, apply_filter};
-use self::gather::{Gathered, Room, gather, gather_within};
+use self::gather::{Gathered, Room, gather, gather_within, has_in_tail, join};
 use self::throttle::Throttle;
 use self::waiters::{PullId, WaitersByStream};
-use super::lookup::Then;
+use super::LogServer;
+use super::epoch::Epochs;
+use super::lookup::{IndexLookups, Then};
 use super::repair::block::Finder;
-use super::{LogServer, NEWS, PULLS};
 use crate::log::store::disk_index::Found;
 use crate::log::{Log, ReadFailure, ReadId};
+use crate::timer::LogTimer;
+use evicted::needs_archive;
 
 /// Responses of this size or more are announced. On a slow link the client would otherwise repeat its
 /// request.
@@ -259,7 +262,7 @@ impl Pulls {
     pub(super) fn raise_limit(&mut self, cx: &mut Cx<'_>, before: Version) {
         if self.told.is_none() {
             self.told = Some(before);
-            cx.arm(NEWS, cx.now);
+            cx.arm(LogTimer::News.key(), cx.now);
         }
     }
 
@@ -296,9 +299,25 @@ impl Pulls {
         }
         self.armed = first;
         match first {
-            Some(deadline) => cx.arm(PULLS, deadline),
-            None => cx.disarm(PULLS),
+            Some(deadline) => cx.arm(LogTimer::Pulls.key(), deadline),
+            None => cx.disarm(LogTimer::Pulls.key()),
         }
+    }
+
+    /// Selects the blocks of the response to a pull.
+    pub(super) fn plan(&self, cx: &Cx<'_>, log: &Log, pull: &Pull) -> Found<Gathered> {
+        plan_of(cx, log, pull, &pull.streams, self.pace.answer_room(cx).bytes)
+    }
+
+    /// Also reads the blocks that are in the tail, which may drop them before the read completes.
+    fn begin_read(&mut self, cx: &mut Cx<'_>, log: &mut Log, reading: Reading) {
+        let id = log.read(cx, reading.answer.blocks.clone());
+        self.reading.insert(id, reading);
+    }
+
+    /// Whether at least `limit` pulls are reading, including those in an index lookup.
+    fn is_reading_full(&self, lookups: &IndexLookups, limit: usize) -> bool {
+        self.reading.len() + lookups.pull_count() >= limit
     }
 
     pub(super) fn check(&self) {
@@ -342,10 +361,10 @@ impl LogServer {
             return self.pulls.drop_queued(from, pull.request);
         }
         if let Err((code, detail)) = self.judge_pull(cx, from, &pull) {
-            return self.refuse(cx, from, pull.request, code, detail);
+            return self.epochs.refuse(cx, from, pull.request, code, detail);
         }
-        let limit = self.served_limit();
-        if self.has_news(&pull, limit) {
+        let limit = self.log.served_limit();
+        if has_news(&self.log, &pull, limit) {
             return self.serve(cx, from, pull);
         }
         let wait_ms = u64::from(pull.wait_ms).min(cx.knobs.pull_wait_ms_max);
@@ -373,123 +392,37 @@ impl LogServer {
         let (waiting, max) =
             ((self.pulls.count() + self.repairs.held_count()) as u64, cx.knobs.pulls_waiting_max);
         // Idle consumers renew their pulls at once, and would starve the reads of tables and the catalog.
-        let is_ready =
-            || waiting < max.saturating_mul(2) && self.has_news(pull, self.served_limit());
+        let is_ready = || {
+            waiting < max.saturating_mul(2) && has_news(&self.log, pull, self.log.served_limit())
+        };
         if waiting >= max && !is_urgent(from) && !is_ready() {
             let detail = format!("{waiting} pulls wait; the limit is reached");
             return Err((Code::Overloaded, detail));
         }
-        self.judge_trims(pull)
-    }
-
-    pub(super) fn judge_trims(&self, pull: &Pull) -> Result<(), (Code, String)> {
-        self.check_assigned(&pull.streams)?;
-        if pull.after >= self.log.index().newest_trim() {
-            return Ok(());
-        }
-        for stream in &pull.streams {
-            // A trim may reach past the last record that it removed. A pull from between the two has missed
-            // no record.
-            if let Some(trim) =
-                self.log.store().trim_of(*stream).filter(|trim| pull.after < trim.last_gone)
-            {
-                let trimmed = trim.through;
-                return Err((Code::Trimmed, format!("{stream} is trimmed through {trimmed}")));
-            }
-        }
-        Ok(())
-    }
-
-    fn has_news(&self, pull: &Pull, limit: Version) -> bool {
-        if pull.after >= limit {
-            return false;
-        }
-        if pull.wants_to_know_of(limit) {
-            return true;
-        }
-        if self.log.store().has_on_disk_after(&pull.streams, pull.after) || self.needs_archive(pull)
-        {
-            return true;
-        }
-        let news = |stream: &StreamId| {
-            let next = self.log.index().stream(*stream)?.after(pull.after).next()?;
-            Some(next.version <= limit)
-        };
-        pull.streams.iter().any(|stream| news(stream) == Some(true))
-    }
-
-    /// Selects the blocks of the response to a pull.
-    fn plan(&self, cx: &Cx<'_>, pull: &Pull) -> Found<Gathered> {
-        self.plan_of(cx, pull, &pull.streams, self.pulls.pace.answer_room(cx).bytes)
-    }
-
-    /// Like `plan`, but within `bytes_max` and only from `streams`. The pull's other streams must have no new
-    /// records.
-    pub(super) fn plan_of(
-        &self,
-        cx: &Cx<'_>,
-        pull: &Pull,
-        streams: &[StreamId],
-        bytes_max: u64,
-    ) -> Found<Gathered> {
-        assert!(!self.needs_archive(pull), "I23: blocks after {} are evicted", pull.after);
-        let limit = self.served_limit();
-        let limit =
-            if cx.has_bug(InjectedBug::ServeUncommitted) { self.log.durable() } else { limit };
-        self.gather_for(cx, pull, streams, limit, bytes_max)
-    }
-
-    /// Selects the blocks on the disk through `limit`.
-    fn gather_for(
-        &self,
-        cx: &Cx<'_>,
-        pull: &Pull,
-        streams: &[StreamId],
-        limit: Version,
-        bytes_max: u64,
-    ) -> Found<Gathered> {
-        let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
-        let mut answer = match pull.filter.time_range() {
-            Some(range) => gather_within(&self.log, streams, pull.after, limit, bytes_max, range)?,
-            None => gather(&self.log, streams, pull.after, limit, bytes_max)?,
-        };
-        if cx.knobs.plants.is_active_in_log(LogBug::HistorySkipped) && answer.has_history() {
-            answer = Gathered { through: answer.through, ..Gathered::default() };
-        }
-        if cx.has_bug(InjectedBug::ThroughTooFar) {
-            answer.through = limit.max(pull.after);
-        }
-        assert!(
-            answer.through >= pull.after && answer.blocks.iter().all(|(_, b)| b.version <= limit),
-            "I11: {} to {} is served below {limit}",
-            pull.after,
-            answer.through
-        );
-        Ok(answer)
-    }
-
-    /// Whether at least `limit` pulls are reading, including those in an index lookup.
-    pub(super) fn is_reading_full(&self, limit: usize) -> bool {
-        self.pulls.reading.len() + self.index_lookups.pull_count() >= limit
+        judge_trims(&self.log, &self.epochs, pull)
     }
 
     /// Responds from memory if possible. Otherwise starts a read or queues the pull.
     fn serve(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
-        let Some(pull) = self.pace(cx, from, pull) else { return };
+        let Some(pull) = self.pulls.throttle(cx, &self.log, from, pull) else { return };
         let Some(pull) = self.serve_ahead(cx, from, pull) else { return };
-        let Some(pull) = self.index_lookups.take_over(from, pull) else { return };
-        if self.needs_archive(&pull) {
+        let Some(pull) = self.lookups.take_over(from, pull) else { return };
+        if needs_archive(&self.log, &pull) {
             return self.pull_from_archive(cx, from, pull);
         }
-        let mut answer = match self.plan(cx, &pull) {
+        let mut answer = match self.pulls.plan(cx, &self.log, &pull) {
             Ok(answer) => answer,
-            Err(_) if self.is_reading_full(READING_MAX) => return self.pulls.enqueue(from, pull),
-            Err(missing) => return self.seek(cx, missing, Then::Pull { from, pull }),
+            Err(_) if self.pulls.is_reading_full(&self.lookups, READING_MAX) => {
+                return self.pulls.enqueue(from, pull);
+            }
+            Err(missing) => {
+                return self.lookups.seek(cx, &mut self.log, missing, Then::Pull { from, pull });
+            }
         };
-        if self.has_in_tail(&answer) {
+        if has_in_tail(&self.log, &answer) {
             return self.answer_from_tail(cx, from, &pull, answer);
         }
-        if self.is_reading_full(READING_MAX) {
+        if self.pulls.is_reading_full(&self.lookups, READING_MAX) {
             return self.pulls.enqueue(from, pull);
         }
         cx.mark(Mark::PullFromDisk);
@@ -498,16 +431,11 @@ impl LogServer {
         }
         // The versions that do not fit are gathered again for the next pull.
         answer.split_off(self.pulls.pace.answer_room(cx));
-        self.begin_read(
+        self.pulls.begin_read(
             cx,
+            &mut self.log,
             Reading { from, pull, answer, archived: Vec::new(), wanted: Wanted::Now },
         );
-    }
-
-    /// Also reads the blocks that are in the tail, which may drop them before the read completes.
-    fn begin_read(&mut self, cx: &mut Cx<'_>, reading: Reading) {
-        let id = self.log.read(cx, reading.answer.blocks.clone());
-        self.pulls.reading.insert(id, reading);
     }
 
     fn answer_from_tail(
@@ -536,10 +464,10 @@ impl LogServer {
         bodies: &BTreeMap<(StreamId, Version), Bytes>,
     ) {
         // The streams may have moved while the answer was being read.
-        if let Err((code, detail)) = self.check_assigned(&pull.streams) {
-            return self.refuse(cx, from, pull.request, code, detail);
+        if let Err((code, detail)) = self.epochs.check_assigned(&pull.streams) {
+            return self.epochs.refuse(cx, from, pull.request, code, detail);
         }
-        let (mut blocks, payload) = self.join(&answer, bodies);
+        let (mut blocks, payload) = join(&self.log, &answer, bodies);
         let looked_at = payload.len() as u64;
         let bytes_max = cx.knobs.pull_bytes_max.min(self.pulls.pace.answer_room(cx).bytes);
         let Filtered { payload, unpacked_bytes } =
@@ -562,47 +490,13 @@ impl LogServer {
         let is_large = payload.len() as u64 >= half_bytes.min(ANNOUNCED_BYTES_MIN);
         let is_announced = is_large && !payload.is_empty();
         let pulled = Pulled { request, after, through, versions, blocks, payload };
-        cx.send(from, self.epoch(), pulled);
+        cx.send(from, self.epochs.current(), pulled);
         if is_announced {
             // The announcement overtakes the response in another lane of the connection. It is sent second so
             // that it cannot overtake the refusal that replaces a response for which there is no room.
             cx.mark(Mark::PullAnnounced);
-            cx.send(from, self.epoch(), Pulling { request, through });
+            cx.send(from, self.epochs.current(), Pulling { request, through });
         }
-    }
-
-    /// Whether all bodies of a response are in the tail.
-    pub(super) fn has_in_tail(&self, answer: &Gathered) -> bool {
-        let tail = self.log.tail();
-        answer.blocks.iter().all(|(stream, block)| tail.body(*stream, block.version).is_some())
-    }
-
-    /// Builds a response's block list and payload. Bodies that are not in `bodies` come from the tail.
-    pub(super) fn join(
-        &self,
-        answer: &Gathered,
-        bodies: &BTreeMap<(StreamId, Version), Bytes>,
-    ) -> (Vec<PulledBlock>, Payload) {
-        let mut payload = Payload::new();
-        let mut blocks = Vec::with_capacity(answer.blocks.len());
-        for (stream, block) in &answer.blocks {
-            blocks.push(PulledBlock {
-                stream: *stream,
-                base_offset: block.base_offset,
-                record_count: block.record_count,
-                bytes: block.bytes,
-                checksum: block.checksum,
-            });
-            match bodies.get(&(*stream, block.version)) {
-                Some(body) => payload.push(body.clone()),
-                None => {
-                    let body = self.log.tail().body(*stream, block.version);
-                    let body = body.expect("what was not read is in the tail");
-                    body.pieces().iter().for_each(|piece| payload.push(piece.clone()));
-                }
-            }
-        }
-        (blocks, payload)
     }
 
     /// Handles the completion of a pull's read.
@@ -616,7 +510,7 @@ impl LogServer {
             self.pulls.reading.remove(&id).expect("only pulls read an open log");
         match (result, wanted) {
             (Ok(bodies), Wanted::Ahead) => {
-                self.keep_ahead(cx, from, pull, Read::new(answer, bodies));
+                self.pulls.keep_ahead(cx, from, pull, Read::new(answer, bodies));
             }
             // No request is waiting. A later pull repeats the read and gets any error.
             (_, Wanted::Never) | (Err(_), Wanted::Ahead) => {}
@@ -624,13 +518,17 @@ impl LogServer {
                 self.answer_read(cx, from, pull, evicted::merge(answer, bodies, archived));
             }
             (Err(failures), Wanted::Now) => {
-                self.find_damage(cx, &failures, Finder::Pull);
+                self.repairs.find_damage(cx, &self.log, &failures, Finder::Pull);
                 let failure = &failures[0];
                 // Serve the versions before the corrupt block. The next pull then starts at it.
                 let corrupt = failure.block.version;
                 match answer.before(corrupt) {
                     Some(answer) if self.log.has_segments_of(&answer.blocks) => {
-                        self.begin_read(cx, Reading { from, pull, answer, archived, wanted });
+                        self.pulls.begin_read(
+                            cx,
+                            &mut self.log,
+                            Reading { from, pull, answer, archived, wanted },
+                        );
                     }
                     // The earlier blocks were trimmed meanwhile.
                     Some(_) => self.serve_again(cx, from, pull),
@@ -660,25 +558,25 @@ impl LogServer {
         let count = if is_busy { 1 } else { self.pulls.queue_len() };
         for _ in 0..count {
             // This function runs again when a read completes.
-            if self.is_reading_full(READING_MAX) {
+            if self.pulls.is_reading_full(&self.lookups, READING_MAX) {
                 return;
             }
-            if self.held_until(cx.now).is_some() {
+            if self.pulls.held_until(&self.log, cx.now).is_some() {
                 break;
             }
             let Some((from, pull)) = self.pulls.dequeue() else { return };
             self.serve_again(cx, from, pull);
         }
-        if self.pulls.queue_len() > 0 && !self.is_reading_full(READING_MAX) {
-            self.arm_pace(cx);
+        if self.pulls.queue_len() > 0 && !self.pulls.is_reading_full(&self.lookups, READING_MAX) {
+            self.pulls.arm_pace(cx, &self.log);
         }
     }
 
     /// Serves a pull that has waited. Its streams may have been trimmed or moved meanwhile.
     pub(super) fn serve_again(&mut self, cx: &mut Cx<'_>, from: Endpoint, pull: Pull) {
-        match self.judge_trims(&pull) {
+        match judge_trims(&self.log, &self.epochs, &pull) {
             Ok(()) => self.serve(cx, from, pull),
-            Err((code, detail)) => self.refuse(cx, from, pull.request, code, detail),
+            Err((code, detail)) => self.epochs.refuse(cx, from, pull.request, code, detail),
         }
     }
 
@@ -686,7 +584,7 @@ impl LogServer {
     /// deadline.
     pub(super) fn refuse_moved_pulls(&mut self, cx: &mut Cx<'_>) {
         let waiting = self.pulls.waiting.iter();
-        let moved = waiting.filter(|(_, of)| self.check_assigned(&of.pull.streams).is_err());
+        let moved = waiting.filter(|(_, of)| self.epochs.check_assigned(&of.pull.streams).is_err());
         for id in moved.map(|(id, _)| *id).collect::<Vec<_>>() {
             let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
             self.serve_again(cx, from, pull);
@@ -695,7 +593,7 @@ impl LogServer {
 
     /// Serves the waiting pulls that have new records or have reached their `want`.
     pub(super) fn handle_news_timer(&mut self, cx: &mut Cx<'_>) {
-        let limit = self.served_limit();
+        let limit = self.log.served_limit();
         for (id, news) in self.pulls.woken(limit, self.log.store().newest_history()) {
             let Some(Waiting { pull, .. }) = self.pulls.waiting.get(&id) else { continue };
             if let Some(answer) = self.plan_news(cx, pull, &news, limit) {
@@ -704,7 +602,7 @@ impl LogServer {
                 }
                 let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
                 self.answer_from_tail(cx, from, &pull, answer);
-            } else if self.has_news(pull, limit) {
+            } else if has_news(&self.log, pull, limit) {
                 let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
                 self.serve_again(cx, from, pull);
             }
@@ -717,15 +615,15 @@ impl LogServer {
         let News::In(streams) = news else { return None };
         // A time range needs the general path: skipped blocks must advance the watermark too, or a trim would
         // overtake the pull.
-        if pull.filter.time_range().is_some() || self.needs_archive(pull) {
+        if pull.filter.time_range().is_some() || needs_archive(&self.log, pull) {
             return None;
         }
-        self.judge_trims(pull).ok()?;
+        judge_trims(&self.log, &self.epochs, pull).ok()?;
         let bytes_max = self.pulls.pace.answer_room(cx).bytes;
-        let answer = self.plan_of(cx, pull, streams, bytes_max).ok()?;
+        let answer = plan_of(cx, &self.log, pull, streams, bytes_max).ok()?;
         // If much of the log follows the pull's position, gathering may stop before it finds a block.
         let is_found = !answer.blocks.is_empty() || answer.through >= limit;
-        (is_found && self.has_in_tail(&answer)).then_some(answer)
+        (is_found && has_in_tail(&self.log, &answer)).then_some(answer)
     }
 
     pub(super) fn handle_pulls_timer(&mut self, cx: &mut Cx<'_>) {
@@ -738,4 +636,82 @@ impl LogServer {
             self.serve_again(cx, waiting.from, waiting.pull);
         }
     }
+}
+
+fn has_news(log: &Log, pull: &Pull, limit: Version) -> bool {
+    if pull.after >= limit {
+        return false;
+    }
+    if pull.wants_to_know_of(limit) {
+        return true;
+    }
+    if log.store().has_on_disk_after(&pull.streams, pull.after) || needs_archive(log, pull) {
+        return true;
+    }
+    let news = |stream: &StreamId| {
+        let next = log.index().stream(*stream)?.after(pull.after).next()?;
+        Some(next.version <= limit)
+    };
+    pull.streams.iter().any(|stream| news(stream) == Some(true))
+}
+
+/// Selects the blocks on the disk through `limit`.
+fn gather_for(
+    cx: &Cx<'_>,
+    log: &Log,
+    pull: &Pull,
+    streams: &[StreamId],
+    limit: Version,
+    bytes_max: u64,
+) -> Found<Gathered> {
+    let bytes_max = bytes_max.min(bytes_max_of(cx, pull));
+    let mut answer = match pull.filter.time_range() {
+        Some(range) => gather_within(log, streams, pull.after, limit, bytes_max, range)?,
+        None => gather(log, streams, pull.after, limit, bytes_max)?,
+    };
+    if cx.knobs.plants.is_active_in_log(LogBug::HistorySkipped) && answer.has_history() {
+        answer = Gathered { through: answer.through, ..Gathered::default() };
+    }
+    if cx.has_bug(InjectedBug::ThroughTooFar) {
+        answer.through = limit.max(pull.after);
+    }
+    assert!(
+        answer.through >= pull.after && answer.blocks.iter().all(|(_, b)| b.version <= limit),
+        "I11: {} to {} is served below {limit}",
+        pull.after,
+        answer.through
+    );
+    Ok(answer)
+}
+
+/// Like `plan`, but within `bytes_max` and only from `streams`. The pull's other streams must have no new
+/// records.
+fn plan_of(
+    cx: &Cx<'_>,
+    log: &Log,
+    pull: &Pull,
+    streams: &[StreamId],
+    bytes_max: u64,
+) -> Found<Gathered> {
+    assert!(!needs_archive(log, pull), "I23: blocks after {} are evicted", pull.after);
+    let limit = log.served_limit();
+    let limit = if cx.has_bug(InjectedBug::ServeUncommitted) { log.durable() } else { limit };
+    gather_for(cx, log, pull, streams, limit, bytes_max)
+}
+
+fn judge_trims(log: &Log, epochs: &Epochs, pull: &Pull) -> Result<(), (Code, String)> {
+    epochs.check_assigned(&pull.streams)?;
+    if pull.after >= log.index().newest_trim() {
+        return Ok(());
+    }
+    for stream in &pull.streams {
+        // A trim may reach past the last record that it removed. A pull from between the two has missed
+        // no record.
+        if let Some(trim) = log.store().trim_of(*stream).filter(|trim| pull.after < trim.last_gone)
+        {
+            let trimmed = trim.through;
+            return Err((Code::Trimmed, format!("{stream} is trimmed through {trimmed}")));
+        }
+    }
+    Ok(())
 }

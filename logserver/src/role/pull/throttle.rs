@@ -26,9 +26,12 @@ use std::time::Duration;
 use common::message::Pull;
 use common::{Cx, Endpoint, Mark, Time};
 
+use super::evicted::needs_archive;
 use super::gather::Room;
-use crate::role::pull::is_urgent;
-use crate::role::{LogServer, THROTTLE};
+use crate::log::Log;
+use crate::role::LogServer;
+use crate::role::pull::{Pulls, is_urgent};
+use crate::timer::LogTimer;
 
 /// A server counts as busy for this long after a push with records.
 const BUSY: Duration = Duration::from_millis(20);
@@ -142,63 +145,66 @@ impl Throttle {
 }
 
 impl LogServer {
-    /// The time until which a response from disk must wait, or `None` if it may be sent now.
-    pub(in crate::role) fn held_until(&self, now: Time) -> Option<Time> {
-        let pace = &self.pulls.pace;
-        let until = if self.is_writing() { pace.gap_until } else { pace.next_at };
-        (until > now).then_some(until)
-    }
-
-    fn is_writing(&self) -> bool {
-        self.log.durable() < self.log.last()
-    }
-
-    /// Queues a client's pull that needs the disk before the throttle allows it. Returns any other pull.
-    pub(in crate::role) fn pace(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        pull: Pull,
-    ) -> Option<Pull> {
-        if self.held_until(cx.now).is_none() || is_urgent(from) || !self.is_behind(&pull) {
-            return Some(pull);
-        }
-        cx.mark(Mark::PullPaced);
-        self.pulls.enqueue(from, pull);
-        self.arm_pace(cx);
-        None
-    }
-
-    /// Whether the next block of any of the pull's streams is no longer in the tail.
-    fn is_behind(&self, pull: &Pull) -> bool {
-        let (index, tail, limit) = (self.log.index(), self.log.tail(), self.served_limit());
-        let is_on_disk = self.log.store().has_on_disk_after(&pull.streams, pull.after);
-        is_on_disk
-            || self.needs_archive(pull)
-            || pull.streams.iter().any(|stream| {
-                let next = index.stream(*stream).and_then(|entry| entry.after(pull.after).next());
-                let next = next.filter(|block| block.version <= limit);
-                next.is_some_and(|block| tail.body(*stream, block.version).is_none())
-            })
-    }
-
-    pub(in crate::role) fn arm_pace(&mut self, cx: &mut Cx<'_>) {
-        if !core::mem::replace(&mut self.pulls.pace.is_armed, true) {
-            cx.arm(THROTTLE, self.held_until(cx.now).unwrap_or(cx.now));
-        }
-    }
-
-    /// Lets throttled pulls proceed sooner if no write is in progress any more.
-    pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>) {
-        if self.pulls.pace.is_armed && !self.is_writing() {
-            cx.arm(THROTTLE, self.held_until(cx.now).unwrap_or(cx.now));
-        }
-    }
-
     pub(in crate::role) fn handle_pace_timer(&mut self, cx: &mut Cx<'_>) {
         self.pulls.pace.is_armed = false;
         self.serve_queued(cx);
     }
+}
+
+impl Pulls {
+    /// The time until which a response from disk must wait, or `None` if it may be sent now.
+    pub(super) fn held_until(&self, log: &Log, now: Time) -> Option<Time> {
+        let pace = &self.pace;
+        let until = if is_writing(log) { pace.gap_until } else { pace.next_at };
+        (until > now).then_some(until)
+    }
+
+    /// Queues a client's pull that needs the disk before the throttle allows it. Returns any other pull.
+    pub(super) fn throttle(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &Log,
+        from: Endpoint,
+        pull: Pull,
+    ) -> Option<Pull> {
+        if self.held_until(log, cx.now).is_none() || is_urgent(from) || !is_behind(log, &pull) {
+            return Some(pull);
+        }
+        cx.mark(Mark::PullPaced);
+        self.enqueue(from, pull);
+        self.arm_pace(cx, log);
+        None
+    }
+
+    pub(super) fn arm_pace(&mut self, cx: &mut Cx<'_>, log: &Log) {
+        if !core::mem::replace(&mut self.pace.is_armed, true) {
+            cx.arm(LogTimer::Throttle.key(), self.held_until(log, cx.now).unwrap_or(cx.now));
+        }
+    }
+
+    /// Lets throttled pulls proceed sooner if no write is in progress any more.
+    pub(in crate::role) fn use_gap(&mut self, cx: &mut Cx<'_>, log: &Log) {
+        if self.pace.is_armed && !is_writing(log) {
+            cx.arm(LogTimer::Throttle.key(), self.held_until(log, cx.now).unwrap_or(cx.now));
+        }
+    }
+}
+
+/// Whether the next block of any of the pull's streams is no longer in the tail.
+fn is_behind(log: &Log, pull: &Pull) -> bool {
+    let (index, tail, limit) = (log.index(), log.tail(), log.served_limit());
+    let is_on_disk = log.store().has_on_disk_after(&pull.streams, pull.after);
+    is_on_disk
+        || needs_archive(log, pull)
+        || pull.streams.iter().any(|stream| {
+            let next = index.stream(*stream).and_then(|entry| entry.after(pull.after).next());
+            let next = next.filter(|block| block.version <= limit);
+            next.is_some_and(|block| tail.body(*stream, block.version).is_none())
+        })
+}
+
+fn is_writing(log: &Log) -> bool {
+    log.durable() < log.last()
 }
 
 #[cfg(test)]

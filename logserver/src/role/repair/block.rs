@@ -32,9 +32,10 @@ use common::{
 
 use crate::format::meta::RELEASED;
 use crate::log::index::BlockRef;
-use crate::log::{ReadFailure, ReadId, RepairId, RepairOutcome};
+use crate::log::{Log, ReadFailure, ReadId, RepairId, RepairOutcome};
+use crate::role::LogServer;
 use crate::role::archive::Then;
-use crate::role::{LogServer, REPAIRS};
+use crate::timer::LogTimer;
 
 /// The maximum number of tracked corrupt blocks. Further ones are found again by later reads.
 const CORRUPT_BLOCKS_MAX: usize = 1024;
@@ -104,6 +105,8 @@ struct Fetching {
 /// The corrupt blocks, their repairs, and the fetches served to other log servers.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Repairs {
+    /// The first segment whose index and frames are both damaged.
+    unreadable: Option<SegmentId>,
     corrupt_blocks: BTreeMap<Place, CorruptBlock>,
     queue: BTreeSet<(Time, Place)>,
     under_way: BTreeMap<RepairId, Place>,
@@ -165,6 +168,115 @@ impl Repairs {
             mended: self.repaired,
             pulls_waiting: self.held.len() as u64,
             blocks: named.collect(),
+        }
+    }
+
+    pub(in crate::role) fn note_unreadable(&mut self, log: &Log, segment: SegmentId) {
+        self.unreadable = Some(self.unreadable(log).map_or(segment, |other| other.min(segment)));
+    }
+
+    pub(in crate::role) fn unreadable(&self, log: &Log) -> Option<SegmentId> {
+        self.unreadable.filter(|id| log.store().segment_from(*id) == Some(*id))
+    }
+
+    /// Queues the blocks of a failed read for repair. Returns the number of newly queued blocks.
+    pub(in crate::role) fn find_damage(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &Log,
+        failures: &[ReadFailure],
+        found_by: Finder,
+    ) -> u64 {
+        let mut new = 0;
+        for failure in failures {
+            let (stream, block) = (failure.stream, failure.block);
+            let place = (stream, block.version);
+            if !log.store().is_live(stream, &block) {
+                continue;
+            }
+            let is_known = self.corrupt_blocks.contains_key(&place);
+            if is_known || self.corrupt_blocks.len() >= CORRUPT_BLOCKS_MAX {
+                continue;
+            }
+            cx.note(Note::Warning { code: "corrupt_block", detail: failure.to_string() });
+            let what = failure.what.clone();
+            let corrupt_block =
+                CorruptBlock { block, found_by, what, since: cx.now, step: Step::Queued, late: 0 };
+            self.corrupt_blocks.insert(place, corrupt_block);
+            self.queue.insert((cx.now, place));
+            new += 1;
+        }
+        new
+    }
+
+    fn write_body(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        id: RepairId,
+        place: Place,
+        body: Bytes,
+        from: NodeId,
+    ) {
+        let corrupt_block =
+            self.corrupt_blocks.get_mut(&place).expect("a repair is of a corrupt block");
+        assert!(
+            matches!(corrupt_block.step, Step::Looking | Step::Asking { .. } | Step::AskingArchive),
+            "{} at {} is written once",
+            place.0,
+            place.1
+        );
+        corrupt_block.step = Step::Writing { from };
+        log.repair(cx, id, body);
+    }
+
+    fn postpone(&mut self, cx: &Cx<'_>, log: &mut Log, id: RepairId, place: Place) {
+        log.drop_repair(id);
+        self.under_way.remove(&id);
+        self.queue_again(place, retry_at(cx));
+    }
+
+    /// Handles the archive's response to a repair. The block may not be archived yet.
+    pub(in crate::role) fn handle_archived_block(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        id: RepairId,
+        response: Response,
+    ) {
+        let place = self.under_way[&id];
+        let expected = entry_of(place.0, &self.corrupt_blocks[&place].block);
+        let Response::Blocks(_, blocks) = response else {
+            return self.postpone(cx, log, id, place);
+        };
+        match blocks.into_iter().find(|of| (of.version, of.entry) == (place.1, expected)) {
+            Some(found) => {
+                cx.mark(Mark::RepairedFromArchive);
+                self.write_body(cx, log, id, place, found.body, cx.me.node);
+            }
+            None => self.postpone(cx, log, id, place),
+        }
+    }
+
+    /// Handles the completion of a fetch's read.
+    pub(in crate::role) fn handle_fetch_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &Log,
+        id: ReadId,
+        result: Result<Vec<Bytes>, Vec<ReadFailure>>,
+    ) {
+        let fetching = self.fetching.remove(&id).expect("it was looked at");
+        match result {
+            Ok(mut bodies) => {
+                let body = bodies.pop().expect("one block was read");
+                answer_fetch(cx, &fetching, body.into());
+            }
+            Err(failures) => {
+                self.find_damage(cx, log, &failures, Finder::Fetch);
+                let Fetching { from, epoch, number, place: (_, version), .. } = fetching;
+                cx.send(from, epoch, FetchedBlock { number, version, ..nothing() });
+            }
         }
     }
 
@@ -230,35 +342,6 @@ impl Finder {
 }
 
 impl LogServer {
-    /// Queues the blocks of a failed read for repair. Returns the number of newly queued blocks.
-    pub(in crate::role) fn find_damage(
-        &mut self,
-        cx: &mut Cx<'_>,
-        failures: &[ReadFailure],
-        found_by: Finder,
-    ) -> u64 {
-        let mut new = 0;
-        for failure in failures {
-            let (stream, block) = (failure.stream, failure.block);
-            let place = (stream, block.version);
-            if !self.log.store().is_live(stream, &block) {
-                continue;
-            }
-            let is_known = self.repairs.corrupt_blocks.contains_key(&place);
-            if is_known || self.repairs.corrupt_blocks.len() >= CORRUPT_BLOCKS_MAX {
-                continue;
-            }
-            cx.note(Note::Warning { code: "corrupt_block", detail: failure.to_string() });
-            let what = failure.what.clone();
-            let corrupt_block =
-                CorruptBlock { block, found_by, what, since: cx.now, step: Step::Queued, late: 0 };
-            self.repairs.corrupt_blocks.insert(place, corrupt_block);
-            self.repairs.queue.insert((cx.now, place));
-            new += 1;
-        }
-        new
-    }
-
     /// Holds a pull whose first version has a corrupt block until the repair, or refuses it.
     pub(in crate::role) fn hold_pull(
         &mut self,
@@ -274,7 +357,7 @@ impl LogServer {
             && (count as u64) < cx.knobs.pulls_waiting_max;
         let detail = failure.to_string();
         if !may_wait {
-            return self.refuse(cx, from, pull.request, Code::Corrupt, detail);
+            return self.epochs.refuse(cx, from, pull.request, Code::Corrupt, detail);
         }
         let deadline = cx.now.plus(Duration::from_millis(cx.knobs.mend_wait_ms));
         self.repairs.held.push(Held { from, pull, place, deadline, detail });
@@ -283,13 +366,13 @@ impl LogServer {
     /// Whether the tail, another replica or the archive may have the block's body.
     fn has_source(&self, cx: &Cx<'_>, stream: StreamId, version: Version) -> bool {
         self.log.tail().body(stream, version).is_some()
-            || (version <= self.served_limit()
+            || (version <= self.log.served_limit()
                 && (self.archive.is_set || !self.sources(cx, stream).is_empty()))
     }
 
     /// The other log servers that hold the stream.
     fn sources(&self, cx: &Cx<'_>, stream: StreamId) -> Vec<Endpoint> {
-        let mut sources = match (&self.generation, &self.follower) {
+        let mut sources = match (self.epochs.generation(), self.copying.follower()) {
             (Some(generation), _) => generation.holders(stream),
             (None, Some(follower)) => follower.holders(stream),
             (None, None) => Vec::new(),
@@ -311,8 +394,8 @@ impl LogServer {
         if next != self.repairs.armed {
             self.repairs.armed = next;
             match next {
-                Some(at) => cx.arm(REPAIRS, at),
-                None => cx.disarm(REPAIRS),
+                Some(at) => cx.arm(LogTimer::Repairs.key(), at),
+                None => cx.disarm(LogTimer::Repairs.key()),
             }
         }
     }
@@ -371,42 +454,22 @@ impl LogServer {
         if let Some(body) = self.log.tail().body(stream, version) {
             cx.mark(Mark::MendedFromTail);
             let body = body.contiguous();
-            return self.write_body(cx, id, place, body, cx.me.node);
+            return self.repairs.write_body(cx, &mut self.log, id, place, body, cx.me.node);
         }
         let sources = self.sources(cx, stream);
         self.ask_next(cx, id, place, sources);
     }
 
-    fn write_body(
-        &mut self,
-        cx: &mut Cx<'_>,
-        id: RepairId,
-        place: Place,
-        body: Bytes,
-        from: NodeId,
-    ) {
-        let corrupt_block =
-            self.repairs.corrupt_blocks.get_mut(&place).expect("a repair is of a corrupt block");
-        assert!(
-            matches!(corrupt_block.step, Step::Looking | Step::Asking { .. } | Step::AskingArchive),
-            "{} at {} is written once",
-            place.0,
-            place.1
-        );
-        corrupt_block.step = Step::Writing { from };
-        self.log.repair(cx, id, body);
-    }
-
     fn ask_next(&mut self, cx: &mut Cx<'_>, id: RepairId, place: Place, mut rest: Vec<Endpoint>) {
         let (stream, version) = place;
-        if version > self.served_limit() || (rest.is_empty() && !self.archive.is_set) {
-            return self.postpone_repair(cx, id, place);
+        if version > self.log.served_limit() || (rest.is_empty() && !self.archive.is_set) {
+            return self.repairs.postpone(cx, &mut self.log, id, place);
         }
         if rest.is_empty() {
             self.repairs.corrupt_blocks.get_mut(&place).expect("it is being repaired").step =
                 Step::AskingArchive;
             let read = Read::new(vec![(stream, version.minus_saturating(1))], version, 1);
-            return self.ask_archive(cx, Request::Read(read), Then::Repair(id));
+            return self.archive.ask(cx, &self.epochs, Request::Read(read), Then::Repair(id));
         }
         let holder = rest.remove(0);
         let number = self.repairs.next_number;
@@ -421,34 +484,7 @@ impl LogServer {
             corrupt_block.block
         );
         corrupt_block.step = Step::Asking { id, number, holder, rest, deadline };
-        cx.send(holder, self.epoch(), FetchBlock { number, stream, version });
-    }
-
-    fn postpone_repair(&mut self, cx: &Cx<'_>, id: RepairId, place: Place) {
-        self.log.drop_repair(id);
-        self.repairs.under_way.remove(&id);
-        self.repairs.queue_again(place, retry_at(cx));
-    }
-
-    /// Handles the archive's response to a repair. The block may not be archived yet.
-    pub(in crate::role) fn handle_archived_block(
-        &mut self,
-        cx: &mut Cx<'_>,
-        id: RepairId,
-        response: Response,
-    ) {
-        let place = self.repairs.under_way[&id];
-        let expected = entry_of(place.0, &self.repairs.corrupt_blocks[&place].block);
-        let Response::Blocks(_, blocks) = response else {
-            return self.postpone_repair(cx, id, place);
-        };
-        match blocks.into_iter().find(|of| (of.version, of.entry) == (place.1, expected)) {
-            Some(found) => {
-                cx.mark(Mark::RepairedFromArchive);
-                self.write_body(cx, id, place, found.body, cx.me.node);
-            }
-            None => self.postpone_repair(cx, id, place),
-        }
+        cx.send(holder, self.epochs.current(), FetchBlock { number, stream, version });
     }
 
     /// Handles another replica's response to `FetchBlock`.
@@ -489,7 +525,7 @@ impl LogServer {
         if self.sources(cx, place.0).first() != Some(&from) {
             cx.mark(Mark::MendElsewhere);
         }
-        self.write_body(cx, id, place, body, from.node);
+        self.repairs.write_body(cx, &mut self.log, id, place, body, from.node);
     }
 
     /// Forgets a block that is intact again or no longer live, and serves the pulls that waited for it.
@@ -527,7 +563,7 @@ impl LogServer {
             .partition(|held| held.deadline <= cx.now);
         self.repairs.held = held;
         for held in late {
-            self.refuse(cx, held.from, held.pull.request, Code::Corrupt, held.detail);
+            self.epochs.refuse(cx, held.from, held.pull.request, Code::Corrupt, held.detail);
         }
     }
 
@@ -541,18 +577,19 @@ impl LogServer {
     ) {
         if from.role != Role::LogServer {
             let detail = format!("{from:?} is no log server");
-            return self.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
+            return self.epochs.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
         }
         let FetchBlock { number, stream, version } = fetch;
         // I11: a recovery may still drop versions above the served limit, on either server.
-        let is_committed = version <= self.served_limit();
+        let is_committed = version <= self.log.served_limit();
         let mut block = match self.log.store().block(stream, version) {
             Ok(block) => block.filter(|_| is_committed),
             Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),
         };
         if cx.has_bug(InjectedBug::MendUncompared) {
             let other = self.log.index().stream(stream).and_then(|of| of.after(version).next());
-            block = other.copied().filter(|other| other.version <= self.served_limit()).or(block);
+            block =
+                other.copied().filter(|other| other.version <= self.log.served_limit()).or(block);
         }
         let Some(block) = block else {
             let here = self.log.store().trimmed_through(stream);
@@ -568,38 +605,6 @@ impl LogServer {
         if self.repairs.fetching.len() < FETCHES_READING_MAX {
             let id = self.log.read(cx, vec![(stream, block)]);
             self.repairs.fetching.insert(id, fetching);
-        }
-    }
-
-    /// Responds without a block, because the index that locates it is unreadable.
-    pub(in crate::role) fn fetch_damaged(
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        epoch: Epoch,
-        fetch: FetchBlock,
-    ) {
-        let FetchBlock { number, version, .. } = fetch;
-        cx.send(to, epoch, FetchedBlock { number, version, ..nothing() });
-    }
-
-    /// Handles the completion of a fetch's read.
-    pub(in crate::role) fn handle_fetch_read(
-        &mut self,
-        cx: &mut Cx<'_>,
-        id: ReadId,
-        result: Result<Vec<Bytes>, Vec<ReadFailure>>,
-    ) {
-        let fetching = self.repairs.fetching.remove(&id).expect("it was looked at");
-        match result {
-            Ok(mut bodies) => {
-                let body = bodies.pop().expect("one block was read");
-                answer_fetch(cx, &fetching, body.into());
-            }
-            Err(failures) => {
-                self.find_damage(cx, &failures, Finder::Fetch);
-                let Fetching { from, epoch, number, place: (_, version), .. } = fetching;
-                cx.send(from, epoch, FetchedBlock { number, version, ..nothing() });
-            }
         }
     }
 }
@@ -636,4 +641,15 @@ const fn entry_of(stream: StreamId, block: &BlockRef) -> PulledBlock {
 
 fn retry_at(cx: &Cx<'_>) -> Time {
     cx.now.plus(Duration::from_millis(cx.knobs.mend_retry_ms))
+}
+
+/// Responds without a block, because the index that locates it is unreadable.
+pub(in crate::role) fn fetch_damaged(
+    cx: &mut Cx<'_>,
+    to: Endpoint,
+    epoch: Epoch,
+    fetch: FetchBlock,
+) {
+    let FetchBlock { number, version, .. } = fetch;
+    cx.send(to, epoch, FetchedBlock { number, version, ..nothing() });
 }

@@ -45,19 +45,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::connectivity::Connectivity;
 use common::message::{
-    CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, EpochPlan, LogState,
-    PullProbeReply, PushBlock, Recruited, Refused,
+    CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, EpochPlan, LogState, PushBlock,
+    Recruited, Refused,
 };
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, LogBug, Mark, NodeId, Note, Offset, Refusal, RequestId,
     Role, StreamId, Version, WallTime,
 };
 
+use super::copying::{Copying, Task};
 use super::follower::{Aim, Follower, Round, cut};
+use super::rebuild::is_obsolete;
 use crate::log::index::Stream;
-use crate::log::{Accepted, AcceptedBlock};
+use crate::log::{Accepted, AcceptedBlock, Log};
 use crate::role::epoch::Stuck;
-use crate::role::{COPIES, LogServer};
+use crate::role::{LogServer, refuse_role};
+use crate::timer::LogTimer;
 
 /// The pause after the disk has filled up. The sources may trim data meanwhile, which frees space here.
 const FULL_REST: Duration = Duration::from_secs(5);
@@ -75,17 +78,19 @@ impl LogServer {
         let catch_up = &in_epoch(catch_up, epoch);
         let plan = &catch_up.plan;
         let newest = self.log.epoch().max(self.log.locked());
-        let newest = newest.max(self.takeover.as_ref().map_or(Epoch::ZERO, |t| t.epoch()));
+        let newest = newest.max(self.epochs.takeover().map_or(Epoch::ZERO, |t| t.epoch()));
         if epoch < published || epoch < newest || !is_asked_to_catch_up(plan, cx.me.node) {
             let detail = format!("{epoch} is older than {newest}, or has this log server");
-            return self.refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
+            return refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
         self.learn_share(cx, plan);
-        if let Some(segment) = self.unreadable().filter(|_| !self.log.is_stopping()) {
+        if let Some(segment) =
+            self.repairs.unreadable(&self.log).filter(|_| !self.log.is_stopping())
+        {
             return self.close_damaged(cx, segment);
         }
         let is_same = |of: &&Follower| of.epoch == epoch && of.published == published;
-        if let Some(follower) = self.follower.as_ref().filter(is_same) {
+        if let Some(follower) = self.copying.follower().filter(is_same) {
             // A server with a full disk is not ready: an epoch that recruited it would fail.
             let is_near = follower.is_near && self.state() == LogState::Open;
             let through = self.log.durable().min(follower.at);
@@ -93,26 +98,22 @@ impl LogServer {
         }
         // Accept no older epoch from here on. The accepted pushes must be flushed before the certain version
         // is computed. If they are not, return and let the leader retransmit.
-        self.locked = self.locked.max(epoch);
-        if let Some(generation) = &mut self.generation {
-            generation.end();
-        }
-        // A takeover of an older epoch belongs to a leader that has been replaced.
-        self.takeover.take_if(|takeover| takeover.epoch() < epoch);
+        self.epochs.fence(epoch);
         self.drop_stuck(cx);
-        if !self.log.appender().is_flushed() || self.takeover.is_some() {
+        if !self.log.appender().is_flushed() || self.epochs.takeover().is_some() {
             return;
         }
-        (self.generation, self.moves.copier) = (None, None);
+        self.epochs.leave_generation();
+        self.copying.stop_if(|task| matches!(task, Task::Move(_)));
         // An emptied log that was locked before its node's removal has only that membership to discard.
         let was_removed =
             catch_up.present_in == Epoch::ZERO && self.log.meta().member_of() > Epoch::ZERO;
-        if (self.log.epoch() != Epoch::ZERO || was_removed) && self.is_obsolete(cx, plan) {
+        if (self.log.epoch() != Epoch::ZERO || was_removed) && is_obsolete(cx, &self.log, plan) {
             return self.begin_planned_rebuild(cx, catch_up);
         }
-        self.rebuild = None;
+        self.copying.stop_if(|task| matches!(task, Task::Rebuild(_)));
         let log_epoch = if self.log.epoch() <= published { published } else { epoch };
-        let certain = self.certain(cx, catch_up, log_epoch);
+        let certain = self.copying.certain(cx, &self.log, catch_up, log_epoch);
         let (committed, member_of) = (self.log.known_committed(), self.log.meta().member_of());
         if certain < committed || member_of > catch_up.present_in {
             let detail = format!(
@@ -135,7 +136,8 @@ impl LogServer {
         cx.note(Note::CatchingUp { epoch, from: certain });
         // The streams of an abandoned change may be what fills the disk.
         self.release_streams(cx, plan);
-        let mut follower = Follower::new(plan, cx.me.node, Aim::Live, certain, self.locked);
+        let mut follower =
+            Follower::new(plan, cx.me.node, Aim::Live, certain, self.epochs.locked());
         follower.published = published;
         if log_epoch != published {
             follower.defer_copying();
@@ -143,31 +145,7 @@ impl LogServer {
         // The log writes the meta and frames in order, so this is persisted before any frame of the epoch.
         let ticket = self.log.persist_lock(epoch);
         follower.trims = Some((ticket, Round::default()));
-        self.follower = Some(follower);
-    }
-
-    /// The last version through which this log agrees with the generations in the register.
-    fn certain(&self, cx: &Cx<'_>, catch_up: &CatchUp, log_epoch: Epoch) -> Version {
-        let (started, start) = self.log.meta().latest_start();
-        let was_live = self
-            .follower
-            .as_ref()
-            .is_some_and(|follower| follower.is_live() && follower.epoch == self.log.epoch());
-        let certain = if was_live || started == log_epoch {
-            self.log.last()
-        } else if started >= catch_up.absent_since {
-            start.max(self.log.known_committed()).min(self.log.last())
-        } else if cx.has_bug(InjectedBug::KeepVoid) {
-            self.log.last()
-        } else if started < catch_up.present_in {
-            // The server was recruited into `present_in`, but its log has no record of that. The disk was
-            // replaced, or has lost writes.
-            self.log.known_committed().min(self.log.last())
-        } else {
-            self.log.end_of(catch_up.present_in).min(catch_up.absent_from)
-        };
-        assert!(certain <= self.log.last(), "I9: {certain} is certain of {}", self.log.last());
-        certain
+        self.copying.start(Task::CatchUp(follower));
     }
 
     /// Drops the versions above `certain` and begins `epoch` there. Returns whether any were dropped.
@@ -182,8 +160,8 @@ impl LogServer {
 
     /// Advances catch-up as far as the completed disk writes and the responses allow.
     pub(in crate::role) fn progress_follower(&mut self, cx: &mut Cx<'_>) {
-        let Some(follower) = &mut self.follower else { return };
-        if follower.is_over(self.locked) || !self.log.is_open() || self.log.is_stopping() {
+        let Some(follower) = self.copying.follower_mut() else { return };
+        if follower.is_over(self.epochs.locked()) || !self.log.is_open() || self.log.is_stopping() {
             return;
         }
         if let Some((ticket, round)) = &mut follower.trims {
@@ -199,7 +177,7 @@ impl LogServer {
         if !self.log.appender().is_flushed() {
             return;
         }
-        let Some(follower) = &mut self.follower else { return };
+        let Some(follower) = self.copying.follower_mut() else { return };
         if follower.is_asking {
             return;
         }
@@ -215,7 +193,7 @@ impl LogServer {
             }
             Aim::Return(..) => {}
         }
-        let Some(follower) = &self.follower else { return };
+        let Some(follower) = self.copying.follower() else { return };
         if follower.is_near && follower.is_live() {
             // The timer starts the next round.
             return;
@@ -224,19 +202,19 @@ impl LogServer {
             // Throttled: the timer starts the next round.
             return;
         }
-        self.ask_for_copies(cx);
+        self.copying.ask(cx);
     }
 
     pub(in crate::role) fn handle_copies_timer(&mut self, cx: &mut Cx<'_>) {
-        let Some(follower) = &mut self.follower else { return };
-        if follower.is_over(self.locked) || follower.is_deferred {
+        let Some(follower) = self.copying.follower_mut() else { return };
+        if follower.is_over(self.epochs.locked()) || follower.is_deferred {
             return;
         }
         if follower.trims.is_some() || !self.log.is_open() || self.log.is_stopping() {
-            return cx.arm_after(COPIES, Duration::from_millis(cx.knobs.copy_ms));
+            return cx.arm_after(LogTimer::Copies.key(), Duration::from_millis(cx.knobs.copy_ms));
         }
         if follower.is_asking {
-            return self.ask_for_copies(cx);
+            return self.copying.ask(cx);
         }
         if !self.log.appender().is_flushed() {
             // The leader is waiting for a returning server. A refusal makes it restart the recovery without
@@ -249,58 +227,19 @@ impl LogServer {
                 cx.send(plan.leader, plan.epoch, Refused { request: RequestId::ZERO, refusal });
             }
             let rest = if follower.is_live() && self.drop_stuck(cx) == Stuck::Dropped {
-                self.rest_full(cx);
+                self.copying.rest_full(cx, &self.log);
                 FULL_REST
             } else {
                 Duration::from_millis(cx.knobs.copy_ms)
             };
-            return cx.arm_after(COPIES, rest);
+            return cx.arm_after(LogTimer::Copies.key(), rest);
         }
-        self.ask_for_copies(cx);
-    }
-
-    /// Pauses after copied frames were dropped for lack of space. The next round requests all trims, which
-    /// may free space.
-    fn rest_full(&mut self, cx: &Cx<'_>) {
-        let follower = self.follower.as_mut().expect("it catches up");
-        follower.at = self.log.last();
-        follower.not_before = cx.now.plus(FULL_REST);
-        (follower.rounds, follower.is_near) = (0, false);
-    }
-
-    fn ask_for_copies(&mut self, cx: &mut Cx<'_>) {
-        self.follower.as_mut().expect("it catches up").ask(
-            cx,
-            &mut self.last_round,
-            &self.unusable,
-        );
+        self.copying.ask(cx);
     }
 
     /// Takes the failure detector's view, so that catch-up skips sources that it cannot use.
     pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: &Connectivity) {
-        let nodes = connectivity.links().map(|(node, _)| node);
-        let unusable = nodes.filter(|node| !connectivity.can_use(cx.me.node, *node)).collect();
-        let is_changed = core::mem::replace(&mut self.unusable, unusable) != self.unusable;
-        let follower = self.follower.as_ref().or(self.moves.copier.as_ref().map(|of| &of.follower));
-        if is_changed && follower.is_some_and(|follower| follower.is_asking) {
-            cx.arm(COPIES, cx.now);
-        }
-    }
-
-    pub(in crate::role) fn handle_probe_reply(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        reply: PullProbeReply,
-    ) {
-        let follower =
-            self.follower.as_mut().or(self.moves.copier.as_mut().map(|of| &mut of.follower));
-        let follower = follower.filter(|follower| !follower.is_over(self.locked));
-        if let Some(follower) =
-            self.rebuild.as_mut().map(|rebuild| &mut rebuild.reader).or(follower)
-        {
-            follower.take_probe_reply(cx, from.node, reply);
-        }
+        self.copying.observe(cx, connectivity);
     }
 
     pub(in crate::role) fn handle_copied(
@@ -310,7 +249,8 @@ impl LogServer {
         epoch: Epoch,
         copied: CopiedWithEvictions,
     ) {
-        let follower = self.follower.as_mut().filter(|follower| !follower.is_over(self.locked));
+        let follower =
+            self.copying.follower_mut().filter(|follower| !follower.is_over(self.epochs.locked()));
         let round = follower.and_then(|follower| follower.take_answer(cx, from, epoch, copied));
         let Some(mut round) = round else { return };
         if cx.knobs.plants.is_active_in_log(LogBug::EvictionCopiedAsTrim) {
@@ -320,41 +260,24 @@ impl LogServer {
                 first_offset: of.end_offset,
             }));
         }
-        let mut ticket = self.adopt_trims(cx, &round.answers);
+        let mut ticket = adopt_trims(cx, &mut self.log, &round.answers);
         for eviction in &round.evictions {
             if eviction.last > self.log.store().freed_through(eviction.stream) {
                 ticket = ticket.max(self.log.persist_eviction(*eviction));
             }
         }
-        let follower = self.follower.as_mut().expect("it catches up");
+        let follower = self.copying.follower_mut().expect("it catches up");
         let soon = cx.now.plus(Duration::from_millis(cx.knobs.copy_ms));
         if follower.is_live() && follower.not_before > soon {
             cx.mark(Mark::CatchUpThrottled);
         }
         follower.trims = Some((ticket, round));
-        cx.arm(COPIES, soon.max(follower.not_before));
-    }
-
-    /// Begins to persist the trims in the responses. Returns the meta write counter to wait for.
-    fn adopt_trims(&mut self, cx: &mut Cx<'_>, answers: &[Copied]) -> u64 {
-        let mut ticket = self.log.persisted();
-        if cx.has_bug(InjectedBug::TrimsNotAdopted) {
-            return ticket;
-        }
-        for trim in answers.iter().flat_map(|copied| &copied.trims) {
-            if self.log.store().trimmed_through(trim.stream) >= trim.through {
-                continue;
-            }
-            cx.mark(Mark::CatchUpTrim);
-            let (stream, through, first_offset) = (trim.stream, trim.through, trim.first_offset);
-            ticket = ticket.max(self.log.persist_adopted_trim(stream, through, first_offset));
-        }
-        ticket
+        cx.arm(LogTimer::Copies.key(), soon.max(follower.not_before));
     }
 
     /// Applies a round's trims and evictions, which must be persisted already, and appends its versions.
     fn take_copies(&mut self, cx: &mut Cx<'_>, Round { answers, evictions, .. }: Round) {
-        let follower = self.follower.as_mut().expect("it catches up");
+        let follower = self.copying.follower_mut().expect("it catches up");
         let epoch = self.log.epoch();
         let through = follower.advance(&answers);
         let is_none = cx.has_bug(InjectedBug::TrimsNotAdopted);
@@ -435,25 +358,12 @@ impl LogServer {
 
     /// Completes the recruitment, now that the log is complete through the recovery version.
     fn end_return(&mut self, cx: &mut Cx<'_>) {
-        let follower = self.follower.take().expect("it catches up");
+        let Task::CatchUp(follower) = self.copying.stop() else { panic!("it catches up") };
         let Aim::Return(plan, askers) = follower.aim else { panic!("it follows the live epoch") };
         assert_eq!(follower.at, plan.recovery_version, "I9: whole up to RV");
-        cx.disarm(COPIES);
+        cx.disarm(LogTimer::Copies.key());
         self.log.skip_to(plan.recovery_version);
         self.begin_generation(cx, *plan, &askers);
-    }
-
-    /// Whether a return to `epoch` is in progress. If so, `from` also gets the response when it ends.
-    pub(in crate::role) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
-        let Some(follower) = &mut self.follower else { return false };
-        let Aim::Return(plan, askers) = &mut follower.aim else { return false };
-        if plan.epoch != epoch {
-            return false;
-        }
-        if !askers.contains(&from) {
-            askers.push(from);
-        }
-        true
     }
 
     /// Begins to return to `plan`'s epoch, whose start is persisted.
@@ -466,14 +376,60 @@ impl LogServer {
         let at = self.log.last();
         assert!(at <= plan.recovery_version, "I9: {at} is certain, RV {}", plan.recovery_version);
         let aim = Aim::Return(Box::new(plan.clone()), askers);
-        self.follower = Some(Follower::new(&plan, cx.me.node, aim, at, self.locked));
+        self.copying.start(Task::CatchUp(Follower::new(
+            &plan,
+            cx.me.node,
+            aim,
+            at,
+            self.epochs.locked(),
+        )));
+    }
+}
+
+impl Copying {
+    /// Pauses after copied frames were dropped for lack of space. The next round requests all trims, which
+    /// may free space.
+    fn rest_full(&mut self, cx: &Cx<'_>, log: &Log) {
+        let follower = self.follower_mut().expect("it catches up");
+        follower.at = log.last();
+        follower.not_before = cx.now.plus(FULL_REST);
+        (follower.rounds, follower.is_near) = (0, false);
     }
 
-    /// Confirms the recruitment to each requester.
-    pub(in crate::role) fn answer_recruits(cx: &mut Cx<'_>, epoch: Epoch, askers: &[Endpoint]) {
-        for asker in askers {
-            cx.send(*asker, epoch, Recruited { role: Role::LogServer });
+    /// Whether a return to `epoch` is in progress. If so, `from` also gets the response when it ends.
+    pub(in crate::role) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
+        let Some(follower) = self.follower_mut() else { return false };
+        let Aim::Return(plan, askers) = &mut follower.aim else { return false };
+        if plan.epoch != epoch {
+            return false;
         }
+        if !askers.contains(&from) {
+            askers.push(from);
+        }
+        true
+    }
+
+    /// The last version through which this log agrees with the generations in the register.
+    fn certain(&self, cx: &Cx<'_>, log: &Log, catch_up: &CatchUp, log_epoch: Epoch) -> Version {
+        let (started, start) = log.meta().latest_start();
+        let was_live = self
+            .follower()
+            .is_some_and(|follower| follower.is_live() && follower.epoch == log.epoch());
+        let certain = if was_live || started == log_epoch {
+            log.last()
+        } else if started >= catch_up.absent_since {
+            start.max(log.known_committed()).min(log.last())
+        } else if cx.has_bug(InjectedBug::KeepVoid) {
+            log.last()
+        } else if started < catch_up.present_in {
+            // The server was recruited into `present_in`, but its log has no record of that. The disk was
+            // replaced, or has lost writes.
+            log.known_committed().min(log.last())
+        } else {
+            log.end_of(catch_up.present_in).min(catch_up.absent_from)
+        };
+        assert!(certain <= log.last(), "I9: {certain} is certain of {}", log.last());
+        certain
     }
 }
 
@@ -520,4 +476,28 @@ pub(super) fn merge(answers: Vec<Copied>, through: Version) -> Versions {
         assert_eq!(streams.len(), blocks.len(), "each stream has one first holder");
     }
     versions
+}
+
+/// Confirms the recruitment to each requester.
+pub(in crate::role) fn answer_recruits(cx: &mut Cx<'_>, epoch: Epoch, askers: &[Endpoint]) {
+    for asker in askers {
+        cx.send(*asker, epoch, Recruited { role: Role::LogServer });
+    }
+}
+
+/// Begins to persist the trims in the responses. Returns the meta write counter to wait for.
+fn adopt_trims(cx: &mut Cx<'_>, log: &mut Log, answers: &[Copied]) -> u64 {
+    let mut ticket = log.persisted();
+    if cx.has_bug(InjectedBug::TrimsNotAdopted) {
+        return ticket;
+    }
+    for trim in answers.iter().flat_map(|copied| &copied.trims) {
+        if log.store().trimmed_through(trim.stream) >= trim.through {
+            continue;
+        }
+        cx.mark(Mark::CatchUpTrim);
+        let (stream, through, first_offset) = (trim.stream, trim.through, trim.first_offset);
+        ticket = ticket.max(log.persist_adopted_trim(stream, through, first_offset));
+    }
+    ticket
 }

@@ -26,10 +26,11 @@ use common::{
 
 use super::block::Finder;
 use super::follower::Selection;
+use super::rebuild::report_damage;
 use crate::format::meta::{RELEASED, StreamTrim};
-use crate::log::{ReadFailure, ReadId};
+use crate::log::{Log, ReadFailure, ReadId};
 use crate::role::LogServer;
-use crate::role::pull::gather::{Gathered, Room, gather};
+use crate::role::pull::gather::{Gathered, Room, gather, has_in_tail, join};
 
 /// The maximum number of copies that read from disk at once. Further requests are dropped and retried.
 const COPIES_READING_MAX: usize = 8;
@@ -87,6 +88,38 @@ impl Copies {
         self.reading.len()
     }
 
+    fn cached_share(
+        &mut self,
+        cx: &Cx<'_>,
+        log: &Log,
+        epoch: Epoch,
+        copy: &Copy,
+        selection: Selection,
+    ) -> Arc<[StreamId]> {
+        // A log's index never forgets a stream.
+        let stream_count = log.index().stream_count();
+        let is_valid = |of: &&Selected| {
+            let Copy { whole, others, replication, seats, .. } = &of.copy;
+            (of.epoch, of.selection, of.stream_count) == (epoch, selection, stream_count)
+                && (whole, others, *replication, seats)
+                    == (&copy.whole, &copy.others, copy.replication, &copy.seats)
+        };
+        if let Some(selected) = self.selected.get(&copy.node).filter(is_valid) {
+            return Arc::clone(&selected.streams);
+        }
+        let streams: Arc<[StreamId]> = share(cx, log, copy, selection).into();
+        let selected = Selected {
+            epoch,
+            selection,
+            copy: copy.clone(),
+            stream_count,
+            streams: Arc::clone(&streams),
+        };
+        self.selected.retain(|_, of| of.epoch == epoch);
+        self.selected.insert(copy.node, selected);
+        streams
+    }
+
     pub(in crate::role) fn check(&self) {
         assert!(self.reading.len() <= COPIES_READING_MAX, "{} copies read", self.reading.len());
     }
@@ -102,7 +135,7 @@ impl LogServer {
         bytes_max: u64,
     ) {
         // I18: this log may have stopped receiving streams that the requester expects here.
-        if self.is_before_change(epoch) {
+        if self.epochs.is_before_change(epoch) {
             return;
         }
         let is_expected = match selection {
@@ -116,7 +149,7 @@ impl LogServer {
             && copy.seats.domain_count(copy.others.iter().copied()) < usize::from(copy.replication);
         if !is_sound {
             let detail = format!("{copy:?} is not for {}", cx.me.node);
-            return self.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
+            return self.epochs.refuse(cx, from, RequestId::ZERO, Code::Malformed, detail);
         }
         // A returning server must learn of every trim. A locked server accepts no new trims, so its list is
         // final once the waiting ones are applied. A server that only follows needs no such wait, because it
@@ -131,10 +164,10 @@ impl LogServer {
         if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
-        let streams = self.cached_share(cx, epoch, copy, selection);
+        let streams = self.copies.cached_share(cx, &self.log, epoch, copy, selection);
         let all = cx.has_bug(InjectedBug::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
-        let limit = self.served_limit().max(through.min(self.log.durable()));
+        let limit = self.log.served_limit().max(through.min(self.log.durable()));
         let bytes_max = bytes_max.clamp(1, cx.knobs.pull_bytes_max.max(1));
         let mut answer = match gather(&self.log, &streams, copy.after, limit, bytes_max) {
             Ok(answer) => answer,
@@ -147,7 +180,7 @@ impl LogServer {
                 );
             }
         };
-        let is_in_tail = self.has_in_tail(&answer);
+        let is_in_tail = has_in_tail(&self.log, &answer);
         if !is_in_tail {
             answer.split_off(Room::of_answer(bytes_max));
         }
@@ -163,7 +196,7 @@ impl LogServer {
             through: answer.through,
             is_all: answer.through >= limit,
             is_damaged: false,
-            trims: self.trims_of(&streams, copy),
+            trims: trims_of(&self.log, &streams, copy),
             versions: Vec::new(),
             blocks: Vec::new(),
             payload: common::Payload::new(),
@@ -171,110 +204,10 @@ impl LogServer {
         let evictions = self.log.store().evicted_after(&streams, copy.after).copied().collect();
         let requester = Requester { to: from, epoch, evictions };
         if is_in_tail {
-            return self.answer_copy(cx, requester, copied, answer, &BTreeMap::new());
+            return answer_copy(cx, &self.log, requester, copied, answer, &BTreeMap::new());
         }
         let id = self.log.read(cx, answer.blocks.clone());
         self.copies.reading.insert(id, Reading { requester, copied, answer });
-    }
-
-    fn cached_share(
-        &mut self,
-        cx: &Cx<'_>,
-        epoch: Epoch,
-        copy: &Copy,
-        selection: Selection,
-    ) -> Arc<[StreamId]> {
-        // A log's index never forgets a stream.
-        let stream_count = self.log.index().stream_count();
-        let is_valid = |of: &&Selected| {
-            let Copy { whole, others, replication, seats, .. } = &of.copy;
-            (of.epoch, of.selection, of.stream_count) == (epoch, selection, stream_count)
-                && (whole, others, *replication, seats)
-                    == (&copy.whole, &copy.others, copy.replication, &copy.seats)
-        };
-        if let Some(selected) = self.copies.selected.get(&copy.node).filter(is_valid) {
-            return Arc::clone(&selected.streams);
-        }
-        let streams: Arc<[StreamId]> = self.share(cx, copy, selection).into();
-        let selected = Selected {
-            epoch,
-            selection,
-            copy: copy.clone(),
-            stream_count,
-            streams: Arc::clone(&streams),
-        };
-        self.copies.selected.retain(|_, of| of.epoch == epoch);
-        self.copies.selected.insert(copy.node, selected);
-        streams
-    }
-
-    /// The requester's streams for which this server is the source, in ascending order.
-    fn share(&self, cx: &Cx<'_>, copy: &Copy, selection: Selection) -> Vec<StreamId> {
-        let all: Vec<_> = copy.whole.iter().chain(&copy.others).copied().collect();
-        let is_asked = |stream: StreamId| {
-            let holders = placement::holders(stream, &copy.seats, &all, &[], copy.replication);
-            let Copy { seats, whole, others, replication, .. } = copy;
-            let first = placement::holders(stream, seats, whole, others, *replication);
-            let count = if cx.has_bug(InjectedBug::CopyLess) { 1 } else { holders.len() };
-            let holds = holders.iter().take(count).any(|place| all[*place] == copy.node);
-            let (configuration, slot) = (seats.configuration(), seats.slot_of(copy.node));
-            let is_selected = match (selection, &configuration.change) {
-                (Selection::Gained, Some(change)) => !holds && change.target.holds(slot, stream),
-                _ => holds || configuration.will_hold(slot, stream),
-            };
-            is_selected && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
-        };
-        let streams = self.log.index().streams().map(|(stream, _)| stream);
-        streams.filter(|stream| is_asked(*stream)).collect()
-    }
-
-    fn trims_of(&self, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
-        let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
-        let entries = streams.iter().filter_map(|stream| {
-            let StreamTrim { through, first_offset, .. } = self.log.store().trim_of(*stream)?;
-            (through > after && through != RELEASED).then_some(CopiedTrim {
-                stream: *stream,
-                through,
-                first_offset,
-            })
-        });
-        entries.collect()
-    }
-
-    fn answer_copy(
-        &self,
-        cx: &mut Cx<'_>,
-        requester: Requester,
-        copied: Copied,
-        answer: Gathered,
-        bodies: &BTreeMap<(StreamId, Version), Bytes>,
-    ) {
-        let (blocks, payload) = self.join(&answer, bodies);
-        let Gathered { through, versions, .. } = answer;
-        requester.send(cx, Copied { through, versions, blocks, payload, ..copied });
-    }
-
-    /// Reports that the index of the requested versions is unreadable, so that the requester tries another
-    /// replica.
-    pub(in crate::role) fn copy_damaged(
-        &self,
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        epoch: Epoch,
-        (copy, selection): (&Copy, Selection),
-    ) {
-        let copied = Copied {
-            round: copy.round,
-            after: copy.after,
-            through: copy.after,
-            is_all: false,
-            is_damaged: true,
-            trims: self.trims_of(&self.share(cx, copy, selection), copy),
-            versions: Vec::new(),
-            blocks: Vec::new(),
-            payload: common::Payload::new(),
-        };
-        cx.send(to, epoch, copied);
     }
 
     /// Handles the completion of a copy's read. The response ends before a corrupt block, which another
@@ -290,13 +223,13 @@ impl LogServer {
         match result {
             Ok(bodies) => {
                 let bodies = answer.bodies(bodies);
-                self.answer_copy(cx, requester, copied, answer, &bodies);
+                answer_copy(cx, &self.log, requester, copied, answer, &bodies);
             }
             Err(failures) => {
-                self.find_damage(cx, &failures, Finder::Copy);
+                self.repairs.find_damage(cx, &self.log, &failures, Finder::Copy);
                 let failure = &failures[0];
-                if failure.block.version > self.served_limit() {
-                    self.report_damage(cx);
+                if failure.block.version > self.log.served_limit() {
+                    report_damage(cx, &self.epochs);
                 }
                 let copied = Copied { is_all: false, is_damaged: true, ..copied };
                 match answer.before(failure.block.version) {
@@ -319,4 +252,73 @@ impl LogServer {
             }
         }
     }
+}
+
+/// The requester's streams for which this server is the source, in ascending order.
+fn share(cx: &Cx<'_>, log: &Log, copy: &Copy, selection: Selection) -> Vec<StreamId> {
+    let all: Vec<_> = copy.whole.iter().chain(&copy.others).copied().collect();
+    let is_asked = |stream: StreamId| {
+        let holders = placement::holders(stream, &copy.seats, &all, &[], copy.replication);
+        let Copy { seats, whole, others, replication, .. } = copy;
+        let first = placement::holders(stream, seats, whole, others, *replication);
+        let count = if cx.has_bug(InjectedBug::CopyLess) { 1 } else { holders.len() };
+        let holds = holders.iter().take(count).any(|place| all[*place] == copy.node);
+        let (configuration, slot) = (seats.configuration(), seats.slot_of(copy.node));
+        let is_selected = match (selection, &configuration.change) {
+            (Selection::Gained, Some(change)) => !holds && change.target.holds(slot, stream),
+            _ => holds || configuration.will_hold(slot, stream),
+        };
+        is_selected && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
+    };
+    let streams = log.index().streams().map(|(stream, _)| stream);
+    streams.filter(|stream| is_asked(*stream)).collect()
+}
+
+fn trims_of(log: &Log, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
+    let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
+    let entries = streams.iter().filter_map(|stream| {
+        let StreamTrim { through, first_offset, .. } = log.store().trim_of(*stream)?;
+        (through > after && through != RELEASED).then_some(CopiedTrim {
+            stream: *stream,
+            through,
+            first_offset,
+        })
+    });
+    entries.collect()
+}
+
+/// Reports that the index of the requested versions is unreadable, so that the requester tries another
+/// replica.
+pub(in crate::role) fn copy_damaged(
+    cx: &mut Cx<'_>,
+    log: &Log,
+    to: Endpoint,
+    epoch: Epoch,
+    (copy, selection): (&Copy, Selection),
+) {
+    let copied = Copied {
+        round: copy.round,
+        after: copy.after,
+        through: copy.after,
+        is_all: false,
+        is_damaged: true,
+        trims: trims_of(log, &share(cx, log, copy, selection), copy),
+        versions: Vec::new(),
+        blocks: Vec::new(),
+        payload: common::Payload::new(),
+    };
+    cx.send(to, epoch, copied);
+}
+
+fn answer_copy(
+    cx: &mut Cx<'_>,
+    log: &Log,
+    requester: Requester,
+    copied: Copied,
+    answer: Gathered,
+    bodies: &BTreeMap<(StreamId, Version), Bytes>,
+) {
+    let (blocks, payload) = join(log, &answer, bodies);
+    let Gathered { through, versions, .. } = answer;
+    requester.send(cx, Copied { through, versions, blocks, payload, ..copied });
 }

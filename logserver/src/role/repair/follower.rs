@@ -26,7 +26,7 @@ use common::{
     Version, placement,
 };
 
-use crate::role::COPIES;
+use crate::timer::LogTimer;
 
 /// While following the live epoch, one round in this many requests all trims.
 const TRIM_ROUNDS: u64 = 256;
@@ -207,7 +207,7 @@ impl Follower {
         }
         let patience = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
         cx.arm_after(
-            COPIES,
+            LogTimer::Copies.key(),
             patience * (1 << self.transfer.resend_count.min(PATIENCE_DOUBLINGS_MAX)),
         );
     }

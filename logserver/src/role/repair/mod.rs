@@ -3,6 +3,7 @@
 //! - [`scrub`] finds corrupt blocks, and [`block`] repairs them in place
 //! - [`catch_up`] fetches missed versions, which [`copy`] serves on the other replicas
 //! - [`moves`] fetches the streams that a change of placement adds
+//! - [`copying`] holds the catch-up, rebuild or move that is running
 //! - `follower` sends the requests of a catch-up, a rebuild or a move, and collects the responses
 //! - [`rebuild`] discards damage that block repair cannot fix, so that catching up replaces it
 //! - [`trim_sync`] restores trims that a restarted replica lacks
@@ -10,6 +11,7 @@
 pub(super) mod block;
 pub(super) mod catch_up;
 pub(super) mod copy;
+pub(super) mod copying;
 pub(in crate::role) mod follower;
 pub(super) mod moves;
 pub(super) mod rebuild;

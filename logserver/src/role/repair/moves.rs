@@ -21,12 +21,15 @@ use common::placement::Placement;
 use common::{Cx, Endpoint, Epoch, LogBug, Mark, NodeId, StreamId, Time};
 
 use super::catch_up::merge;
+use super::copying::{Copying, Task};
 use super::follower::{Aim, Follower, Round};
 use crate::format::frame::BlockEntry;
 use crate::format::history::Placements;
-use crate::log::Certainty;
 use crate::log::index::NotDense;
-use crate::role::{COPIES, LogServer};
+use crate::log::{Certainty, Log};
+use crate::role::LogServer;
+use crate::role::epoch::Epochs;
+use crate::timer::LogTimer;
 
 /// The totals of a report visit every stream, so they are reused for this long.
 const TOTALS_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +41,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// This server's part in a change of placement.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Moves {
-    pub(in crate::role) copier: Option<Copier>,
     totals: Option<Totals>,
     /// The meta write that contains the last released streams. No stream moves here before it is applied.
     pub(in crate::role) release_ticket: u64,
@@ -80,9 +82,10 @@ impl LogServer {
         epoch: Epoch,
         poll: &MovePoll,
     ) {
-        let plan = self.generation.as_ref().map(|generation| generation.plan());
-        let plan = plan.filter(|plan| plan.epoch == epoch && self.serves()).cloned();
-        if plan.is_none() && self.follower.as_ref().is_none_or(|of| of.epoch != epoch) {
+        let plan = self.epochs.generation().map(|generation| generation.plan());
+        let plan =
+            plan.filter(|plan| plan.epoch == epoch && self.epochs.serves(&self.log)).cloned();
+        if plan.is_none() && self.copying.follower().is_none_or(|of| of.epoch != epoch) {
             return;
         }
         if let Some(plan) = &plan
@@ -92,10 +95,10 @@ impl LogServer {
             self.steer_copier(cx, plan, placements, poll.may_copy);
         }
         let Totals { computed_for, outgoing, received_bytes, .. } =
-            self.totals(cx, epoch, plan.as_ref(), &poll.target);
+            self.moves.totals(cx, &mut self.log, &self.copying, epoch, plan.as_ref(), &poll.target);
         let mut report = MoveReport::new(computed_for.1, outgoing, received_bytes);
         report.room_bytes = self.log.room_bytes(cx);
-        report.is_near = self.is_near_the_end(cx);
+        report.is_near = self.copying.is_near_the_end(cx);
         cx.send(from, epoch, report);
     }
 
@@ -106,10 +109,10 @@ impl LogServer {
         placements: Placements,
         may_copy: bool,
     ) {
-        if let Some(copier) = &mut self.moves.copier {
+        if let Some(copier) = self.copying.copier_mut() {
             copier.follower.is_near &= may_copy;
             if core::mem::replace(&mut copier.is_paused, !may_copy) && may_copy {
-                cx.arm(COPIES, cx.now);
+                cx.arm(LogTimer::Copies.key(), cx.now);
             }
             return;
         }
@@ -118,32 +121,9 @@ impl LogServer {
             let at = self.log.begin_inbound(placements);
             // The epoch serves, so its returning log servers are complete.
             let plan = EpochPlan { returning: Vec::new(), ..plan.clone() };
-            let follower = Follower::of_move(&plan, Aim::Live, at, self.locked);
-            self.moves.copier = Some(Copier { follower, is_paused: false, near_at: None });
+            let follower = Follower::of_move(&plan, Aim::Live, at, self.epochs.locked());
+            self.copying.start(Task::Move(Copier { follower, is_paused: false, near_at: None }));
         }
-    }
-
-    /// Begins the next round if it is due at once. Otherwise the timer does.
-    pub(in crate::role) fn progress_move(&mut self, cx: &mut Cx<'_>) {
-        if self.log.meta().inbound().is_none() {
-            self.moves.copier = None;
-        }
-        let Some(Copier { follower, .. }) = &self.moves.copier else { return };
-        let is_due = follower.is_live() && !follower.is_near && cx.now >= follower.not_before;
-        if is_due && !follower.is_asking {
-            self.ask_for_history(cx);
-        }
-    }
-
-    pub(in crate::role) fn ask_for_history(&mut self, cx: &mut Cx<'_>) {
-        let Some(copier) = self.moves.copier.as_mut() else { return };
-        if copier.is_paused || copier.follower.is_over(self.locked) || self.log.is_stopping() {
-            return;
-        }
-        if self.log.is_writing_inbound() {
-            return cx.arm_after(COPIES, Duration::from_millis(cx.knobs.copy_ms));
-        }
-        copier.follower.ask(cx, &mut self.last_round, &self.unusable);
     }
 
     pub(in crate::role) fn handle_history_copied(
@@ -153,7 +133,8 @@ impl LogServer {
         epoch: Epoch,
         copied: CopiedWithEvictions,
     ) {
-        let copier = self.moves.copier.as_mut().filter(|of| !of.follower.is_over(self.locked));
+        let copier =
+            self.copying.copier_mut().filter(|of| !of.follower.is_over(self.epochs.locked()));
         let Some(Copier { follower, near_at, .. }) = copier else { return };
         let Some(Round { answers, evictions, .. }) = follower.take_answer(cx, from, epoch, copied)
         else {
@@ -171,7 +152,7 @@ impl LogServer {
         let certainty =
             if follower.is_live() { Certainty::Committed } else { Certainty::Uncertain };
         let next_at = if follower.is_near { cx.now.plus(rest) } else { cx.now };
-        cx.arm(COPIES, next_at.max(follower.not_before));
+        cx.arm(LogTimer::Copies.key(), next_at.max(follower.not_before));
 
         let is_trim_ignored = cx.knobs.plants.is_active_in_log(LogBug::MovedWithoutTrims);
         for trim in answers.iter().flat_map(|copied| &copied.trims) {
@@ -193,7 +174,7 @@ impl LogServer {
                 let detail = format!(
                     "{stream} at {version} begins with {found} elsewhere, not {expected} (I12)"
                 );
-                self.moves.copier = None;
+                self.copying.stop_if(|task| matches!(task, Task::Move(_)));
                 return cx.halt("forked_history", detail);
             }
         }
@@ -204,22 +185,12 @@ impl LogServer {
         }
     }
 
-    /// Whether a switch would have little to copy.
-    fn is_near_the_end(&self, cx: &Cx<'_>) -> bool {
-        let Some(Copier { follower, is_paused: false, near_at: Some(at) }) = &self.moves.copier
-        else {
-            return false;
-        };
-        let interval = if follower.is_near { ROUND_INTERVAL } else { NEAR_INTERVAL };
-        cx.now.since(*at) < interval + Duration::from_millis(cx.knobs.copy_ms)
-    }
-
     /// Copies the rest of the streams that the switch of `plan` gives to this server.
     pub(in crate::role) fn progress_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) -> Switch {
         let placements =
             plan.previous_placement().map(|previous| Placements::new(&previous, &plan.placement()));
         let inbound = self.log.meta().inbound().filter(|of| Some(of.placements) == placements);
-        let copier = self.moves.copier.as_mut().filter(|copier| copier.near_at.is_some());
+        let copier = self.copying.copier_mut().filter(|copier| copier.near_at.is_some());
         let (Some(inbound), Some(copier)) = (inbound, copier) else { return Switch::Impossible };
         if copier.follower.epoch != plan.epoch {
             let at = self.log.begin_inbound(inbound.placements);
@@ -230,7 +201,7 @@ impl LogServer {
             );
             let aim = Aim::Return(Box::new(plan.clone()), Vec::new());
             (copier.follower, copier.is_paused) =
-                (Follower::of_move(plan, aim, at, self.locked), false);
+                (Follower::of_move(plan, aim, at, self.epochs.locked()), false);
         }
         if cx.knobs.plants.is_active_in_log(LogBug::SwitchUnfinished) {
             (copier.follower.at, copier.follower.rounds) = (plan.recovery_version, 1);
@@ -242,11 +213,11 @@ impl LogServer {
         }
         if follower.rounds == 0 || follower.at < plan.recovery_version {
             if cx.now >= follower.not_before {
-                self.ask_for_history(cx);
+                self.copying.ask_for_history(cx, &self.log, &self.epochs);
             }
             return Switch::Copying;
         }
-        cx.disarm(COPIES);
+        cx.disarm(LogTimer::Copies.key());
         self.log.write_inbound(cx);
         // A reload of ids that were released here must end before the next one begins.
         let waits_for_ids = gains_ids(plan, cx.me.node) && self.ids.is_reloading();
@@ -267,52 +238,35 @@ impl LogServer {
             self.reload_anew(cx);
         }
     }
+}
 
-    /// Learns from a plan whether the switch that attached the inbound streams was published.
-    pub(in crate::role) fn settle_switch(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
-        let Some(inbound) = self.log.meta().inbound().filter(|of| of.is_attached) else { return };
-        let is_abandoned = plan.placement().fingerprint() == inbound.placements.from;
-        if is_abandoned {
-            cx.mark(Mark::HistoryDetached);
-            self.log.detach_inbound();
-        } else {
-            self.log.end_inbound();
-        }
-    }
-
-    /// Frees the history of a move that the published `plan` does not continue.
-    pub(in crate::role) fn end_other_move(&mut self, cx: &mut Cx<'_>, plan: &EpochPlan) {
-        self.settle_switch(cx, plan);
-        if self.log.meta().inbound().map(|of| of.placements) != inbound_placements(plan, cx.me.node)
-        {
-            self.log.end_inbound();
-        }
-    }
-
+impl Moves {
     /// The bytes that this server sends and has received for a change to `target`. Without a plan, it is
     /// becoming a log server.
     fn totals(
         &mut self,
         cx: &mut Cx<'_>,
+        log: &mut Log,
+        copying: &Copying,
         epoch: Epoch,
         plan: Option<&EpochPlan>,
         target: &Placement,
     ) -> Totals {
         let computed_for = (epoch, target.fingerprint());
-        if let Some(totals) = &self.moves.totals
+        if let Some(totals) = &self.totals
             && totals.computed_for == computed_for
             && cx.now.since(totals.computed_at) < TOTALS_INTERVAL
         {
             return totals.clone();
         }
         // Each new history file reports the free space too.
-        if self.moves.copier.as_ref().is_none_or(|of| of.is_paused || of.follower.is_near) {
-            self.log.measure_space(cx);
+        if copying.copier().is_none_or(|of| of.is_paused || of.follower.is_near) {
+            log.measure_space(cx);
         }
         let current = plan.map(|plan| (plan, plan.placement(), plan.seats.slot_of(cx.me.node)));
-        let (mut outgoing, mut received_bytes) = (BTreeMap::new(), self.log.inbound_buffer_bytes());
-        for (stream, _) in self.log.index().streams() {
-            let bytes = self.log.store().stream_file_bytes(stream);
+        let (mut outgoing, mut received_bytes) = (BTreeMap::new(), log.inbound_buffer_bytes());
+        for (stream, _) in log.index().streams() {
+            let bytes = log.store().stream_file_bytes(stream);
             match &current {
                 _ if bytes == 0 => {}
                 Some((plan, current, slot)) if current.holds(*slot, stream) => {
@@ -329,7 +283,41 @@ impl LogServer {
         }
         let outgoing = outgoing.into_iter().collect();
         let totals = Totals { computed_for, computed_at: cx.now, outgoing, received_bytes };
-        self.moves.totals.insert(totals).clone()
+        self.totals.insert(totals).clone()
+    }
+}
+
+impl Copying {
+    /// Whether a switch would have little to copy.
+    fn is_near_the_end(&self, cx: &Cx<'_>) -> bool {
+        let Some(Copier { follower, is_paused: false, near_at: Some(at) }) = self.copier() else {
+            return false;
+        };
+        let interval = if follower.is_near { ROUND_INTERVAL } else { NEAR_INTERVAL };
+        cx.now.since(*at) < interval + Duration::from_millis(cx.knobs.copy_ms)
+    }
+
+    pub(in crate::role) fn ask_for_history(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        let Some(copier) = self.copier() else { return };
+        if copier.is_paused || copier.follower.is_over(epochs.locked()) || log.is_stopping() {
+            return;
+        }
+        if log.is_writing_inbound() {
+            return cx.arm_after(LogTimer::Copies.key(), Duration::from_millis(cx.knobs.copy_ms));
+        }
+        self.ask(cx);
+    }
+
+    /// Begins the next round if it is due at once. Otherwise the timer does.
+    pub(in crate::role) fn progress_move(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        if log.meta().inbound().is_none() {
+            self.stop_if(|task| matches!(task, Task::Move(_)));
+        }
+        let Some(Copier { follower, .. }) = self.copier() else { return };
+        let is_due = follower.is_live() && !follower.is_near && cx.now >= follower.not_before;
+        if is_due && !follower.is_asking {
+            self.ask_for_history(cx, log, epochs);
+        }
     }
 }
 
@@ -345,4 +333,24 @@ fn gains_ids(plan: &EpochPlan, node: NodeId) -> bool {
     let slot = plan.seats.slot_of(node);
     plan.placement().holds(slot, StreamId::IDS)
         && plan.previous_placement().is_some_and(|previous| !previous.holds(slot, StreamId::IDS))
+}
+
+/// Learns from a plan whether the switch that attached the inbound streams was published.
+pub(in crate::role) fn settle_switch(cx: &mut Cx<'_>, log: &mut Log, plan: &EpochPlan) {
+    let Some(inbound) = log.meta().inbound().filter(|of| of.is_attached) else { return };
+    let is_abandoned = plan.placement().fingerprint() == inbound.placements.from;
+    if is_abandoned {
+        cx.mark(Mark::HistoryDetached);
+        log.detach_inbound();
+    } else {
+        log.end_inbound();
+    }
+}
+
+/// Frees the history of a move that the published `plan` does not continue.
+pub(in crate::role) fn end_other_move(cx: &mut Cx<'_>, log: &mut Log, plan: &EpochPlan) {
+    settle_switch(cx, log, plan);
+    if log.meta().inbound().map(|of| of.placements) != inbound_placements(plan, cx.me.node) {
+        log.end_inbound();
+    }
 }

@@ -19,12 +19,16 @@ use std::collections::BTreeSet;
 use common::message::{
     CatchUp, Confirm, Copied, CopiedWithEvictions, EpochPlan, Lock, LogDamaged, Message,
 };
-use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId, Timer, Version};
+use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId, Version};
 
 use super::catch_up::{in_epoch, is_asked_to_catch_up};
+use super::copying::{Copying, Task};
 use super::follower::{Aim, Follower, Round};
 use crate::format::history::Series;
-use crate::role::{COPIES, LogServer, TIMER_COUNT};
+use crate::log::Log;
+use crate::role::epoch::{Epochs, Generation, refuse_outdated};
+use crate::role::{LogServer, refuse_role};
+use crate::timer::LogTimer;
 
 /// The dry run fails after this many consecutive rounds, `mend_retry_ms` apart, in which the sources cannot
 /// read the next block.
@@ -53,8 +57,8 @@ impl LogServer {
     pub(in crate::role) fn handle_damaged(&mut self, cx: &mut Cx<'_>) {
         let detail = self.log.damage().expect("the log is damaged").detail.clone();
         cx.note(Note::Warning { code: "log_damaged", detail });
-        if let Some((leader, epoch, lock)) = self.early_lock.take() {
-            self.answer_lock_damaged(cx, leader, epoch, lock);
+        if let Some((leader, epoch, lock)) = self.epochs.take_early_lock() {
+            answer_lock_damaged(cx, &self.log, leader, epoch, lock);
         }
     }
 
@@ -66,7 +70,7 @@ impl LogServer {
         message: Message,
     ) {
         match message {
-            Message::Lock(lock) => self.answer_lock_damaged(cx, from, epoch, lock),
+            Message::Lock(lock) => answer_lock_damaged(cx, &self.log, from, epoch, lock),
             Message::Refused(refused)
                 if from.role == Role::Leader && refused.refusal.code() == Code::Corrupt =>
             {
@@ -76,14 +80,16 @@ impl LogServer {
                 self.log.halt_damaged(cx, "the register lists no replica to rebuild it from");
             }
             Message::Recruit(_) => {
-                self.refuse_role(cx, from, epoch, Code::NotHere, "the log is damaged")
+                refuse_role(cx, from, epoch, Code::NotHere, "the log is damaged")
             }
             Message::CatchUp(catch_up) => self.begin_rebuild(cx, &in_epoch(*catch_up, epoch)),
             Message::Copied(copied) => self.handle_dry_copy(cx, from, epoch, *copied),
             Message::CopiedWithEvictions(of) => self.handle_dry_copy(cx, from, epoch, of.copied),
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
-            Message::PullProbeReply(reply) => self.handle_probe_reply(cx, from, reply),
-            other => self.hear_while_closed(cx, from, epoch, &other),
+            Message::PullProbeReply(reply) => {
+                self.copying.handle_probe_reply(cx, &self.epochs, from, reply)
+            }
+            other => self.epochs.hear_while_closed(cx, from, epoch, &other),
         }
     }
 
@@ -92,20 +98,8 @@ impl LogServer {
         if self.log.meta().is_inbound(Series::of(segment)) {
             return self.log.end_inbound();
         }
-        self.unreadable = Some(self.unreadable().map_or(segment, |other| other.min(segment)));
-        self.report_damage(cx);
-    }
-
-    pub(in crate::role) fn unreadable(&self) -> Option<SegmentId> {
-        self.unreadable.filter(|id| self.log.store().segment_from(*id) == Some(*id))
-    }
-
-    /// Asks the leader for a generation without this server.
-    pub(in crate::role) fn report_damage(&self, cx: &mut Cx<'_>) {
-        let plan = self.generation.as_ref().map(crate::role::Generation::plan);
-        if let Some(plan) = plan.filter(|plan| plan.replication > 1) {
-            cx.send(plan.leader, plan.epoch, LogDamaged::Open);
-        }
+        self.repairs.note_unreadable(&self.log, segment);
+        report_damage(cx, &self.epochs);
     }
 
     /// Starts over as after a restart, with `segment` and all later segments counted as damaged.
@@ -114,22 +108,15 @@ impl LogServer {
         self.log.close_damaged(cx, segment);
     }
 
-    /// Whether the log is from before its slot gained streams (I18).
-    pub(in crate::role) fn is_obsolete(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
-        let (node, seats) = (cx.me.node, &plan.seats);
-        self.log.epoch() < seats.configuration().obsolete_before(node, seats.slot_of(node))
-            && !cx.has_bug(InjectedBug::KeepObsolete)
-    }
-
     /// Begins to replace an open log that is obsolete. A repeated request in the same epoch changes nothing.
     pub(in crate::role) fn begin_planned_rebuild(&mut self, cx: &mut Cx<'_>, catch_up: &CatchUp) {
         let plan = &catch_up.plan;
-        if self.rebuild.as_ref().is_some_and(|running| running.epoch >= plan.epoch) {
+        if self.copying.rebuild().is_some_and(|running| running.epoch >= plan.epoch) {
             return;
         }
-        self.follower = None;
+        self.copying.stop_if(|task| matches!(task, Task::CatchUp(_)));
         let is_replica = catch_up.present_in > Epoch::ZERO;
-        if is_replica && self.has_forked(catch_up) {
+        if is_replica && has_forked(&self.log, catch_up) {
             let detail = format!(
                 "this log has commits after {} that the other replicas lack; see `millrace cluster \
                  recover`",
@@ -144,43 +131,25 @@ impl LogServer {
                 && missing_count > configuration.rebuild_missing_max(change, plan.replication)
         });
         if is_replica && is_needed {
-            self.rebuild = None;
-            return self.refuse_rebuild(cx, plan.leader, plan.epoch, "another replica is missing");
+            self.copying.stop();
+            return refuse_rebuild(cx, plan.leader, plan.epoch, "another replica is missing");
         }
         // A former log server's data does not count as a replica, so it is discarded without reading the
         // other replicas first.
         let through = if is_replica { plan.recovery_version } else { Version::ZERO };
-        self.begin_dry_run(cx, plan, Version::ZERO, through);
-    }
-
-    fn refuse_rebuild(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, why: &str) {
-        let detail = format!("this log is not rebuilt for now, because {why}");
-        cx.note(Note::Warning { code: "rebuild_postponed", detail: detail.clone() });
-        self.refuse_role(cx, leader, epoch, Code::NodeNeeded, detail);
+        self.copying.begin_dry_run(cx, plan, Version::ZERO, through);
     }
 
     /// Drops all state that depends on the log's content.
     fn forget_log(&mut self, cx: &mut Cx<'_>) {
-        (0..TIMER_COUNT).for_each(|timer| cx.disarm(Timer(timer)));
+        LogTimer::ALL.iter().for_each(|timer| cx.disarm(timer.key()));
         let old = core::mem::replace(self, Self::new(cx.me.node));
-        (self.log, self.locked, self.last_round) = (old.log, old.locked, old.last_round);
-        (self.share, self.unusable, self.archive) = (old.share, old.unusable, old.archive);
+        self.log = old.log;
+        self.epochs = old.epochs.forget_log();
+        self.copying = old.copying;
+        self.copying.stop();
+        self.archive = old.archive;
         self.archive.cancel(|_| true);
-    }
-
-    fn answer_lock_damaged(&self, cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, lock: Lock) {
-        if self.log.meta().member_of() > lock.generation {
-            return self.refuse_outdated(cx, leader, epoch, lock.generation);
-        }
-        let known_committed = self.committed_before(lock.generation.plus(1));
-        cx.send(leader, epoch, LogDamaged::Closed { known_committed });
-    }
-
-    /// The highest version that the readable part of the log shows to have been committed before `epoch`.
-    fn committed_before(&self, epoch: Epoch) -> Version {
-        let damaged = self.log.damage().filter(|_| self.log.epoch() < epoch);
-        let intact = damaged.map_or(Version::ZERO, |damaged| damaged.intact_through());
-        intact.max(self.log.meta().committed_before(epoch))
     }
 
     fn begin_rebuild(&mut self, cx: &mut Cx<'_>, catch_up: &CatchUp) {
@@ -188,59 +157,21 @@ impl LogServer {
         let epoch = plan.epoch;
         let is_stale = epoch
             < self.log.epoch().max(self.log.locked()).max(self.log.meta().member_of())
-            || self.rebuild.as_ref().is_some_and(|running| running.epoch >= epoch);
+            || self.copying.rebuild().is_some_and(|running| running.epoch >= epoch);
         if is_stale || !is_asked_to_catch_up(plan, cx.me.node) {
             return;
         }
-        let is_obsolete = self.is_obsolete(cx, plan);
+        let is_obsolete = is_obsolete(cx, &self.log, plan);
         let is_former = is_obsolete && catch_up.present_in == Epoch::ZERO;
-        if !is_former && self.has_forked(catch_up) {
+        if !is_former && has_forked(&self.log, catch_up) {
             let why = "it was not rebuilt, because it has commits that the other replicas lack";
             return self.log.halt_damaged(cx, why);
         }
         if is_obsolete && self.log.give_up_prefix() {
-            self.rebuild = None;
+            self.copying.stop();
         }
         let intact = self.log.damage().expect("the log is damaged").intact_through();
-        self.begin_dry_run(cx, plan, intact, plan.recovery_version);
-    }
-
-    fn has_forked(&self, catch_up: &CatchUp) -> bool {
-        self.log.meta().member_of() > catch_up.present_in
-            || self.committed_before(catch_up.absent_since) > catch_up.absent_from
-    }
-
-    /// Reads `(after, through]` from the other replicas. Resumes the dry run of an earlier epoch, if there is
-    /// one.
-    fn begin_dry_run(
-        &mut self,
-        cx: &mut Cx<'_>,
-        plan: &EpochPlan,
-        after: Version,
-        through: Version,
-    ) {
-        let at = self.rebuild.as_ref().map_or(after, |earlier| earlier.reader.at);
-        self.rebuild = Some(Rebuild {
-            reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch),
-            epoch: plan.epoch,
-            leader: plan.leader,
-            through,
-            failed_rounds: 0,
-            unconfirmed: plan.log_servers.iter().copied().collect(),
-        });
-        self.progress_rebuild(cx);
-    }
-
-    /// Sends the next requests, or the unanswered ones again.
-    pub(in crate::role) fn progress_rebuild(&mut self, cx: &mut Cx<'_>) {
-        let Some(rebuild) = &mut self.rebuild else { return };
-        if !rebuild.has_read_all() {
-            return rebuild.reader.ask(cx, &mut self.last_round, &self.unusable);
-        }
-        for server in &rebuild.unconfirmed {
-            cx.send(*server, rebuild.epoch, Confirm { number: self.last_round });
-        }
-        cx.arm_after(COPIES, Duration::from_millis(cx.knobs.retransmit_ms));
+        self.copying.begin_dry_run(cx, plan, intact, plan.recovery_version);
     }
 
     pub(in crate::role) fn handle_dry_copy(
@@ -250,7 +181,7 @@ impl LogServer {
         epoch: Epoch,
         copied: Copied,
     ) {
-        let Some(rebuild) = &mut self.rebuild else { return };
+        let Some(rebuild) = self.copying.rebuild_mut() else { return };
         let copied = CopiedWithEvictions::new(copied, Vec::new());
         let Some(Round { answers, damaged, .. }) =
             rebuild.reader.take_answer(cx, from, epoch, copied)
@@ -261,24 +192,24 @@ impl LogServer {
         let next_at = rebuild.reader.skip(&answers);
         if rebuild.reader.at > before {
             rebuild.failed_rounds = 0;
-            return cx.arm(COPIES, next_at);
+            return cx.arm(LogTimer::Copies.key(), next_at);
         }
         let Some(source) = damaged else {
             // A source does not learn that the RV is committed if that epoch never serves.
             rebuild.reader.needed_through = rebuild.through;
-            return cx.arm_after(COPIES, Duration::from_millis(cx.knobs.copy_ms));
+            return cx.arm_after(LogTimer::Copies.key(), Duration::from_millis(cx.knobs.copy_ms));
         };
         rebuild.failed_rounds += 1;
         if rebuild.failed_rounds >= FAILED_ROUNDS_MAX && self.log.damage().is_none() {
             let (leader, why) = (rebuild.leader, format!("{source} is damaged after {before}"));
-            self.rebuild = None;
-            return self.refuse_rebuild(cx, leader, epoch, &why);
+            self.copying.stop();
+            return refuse_rebuild(cx, leader, epoch, &why);
         }
         if rebuild.failed_rounds >= FAILED_ROUNDS_MAX {
             let why = format!("it was not rebuilt, because {source} is damaged after {before} too");
             return self.log.halt_damaged(cx, &why);
         }
-        cx.arm_after(COPIES, Duration::from_millis(cx.knobs.mend_retry_ms));
+        cx.arm_after(LogTimer::Copies.key(), Duration::from_millis(cx.knobs.mend_retry_ms));
     }
 
     pub(in crate::role) fn handle_confirmed(
@@ -287,13 +218,15 @@ impl LogServer {
         from: Endpoint,
         epoch: Epoch,
     ) {
-        let Some(rebuild) = self.rebuild.as_mut().filter(|of| of.epoch == epoch) else { return };
+        let Some(rebuild) = self.copying.rebuild_mut().filter(|of| of.epoch == epoch) else {
+            return;
+        };
         rebuild.unconfirmed.remove(&from);
         if !rebuild.unconfirmed.is_empty() || !rebuild.has_read_all() {
             return;
         }
-        self.rebuild = None;
-        cx.disarm(COPIES);
+        self.copying.stop();
+        cx.disarm(LogTimer::Copies.key());
         if self.log.is_stopping() {
             return;
         }
@@ -312,5 +245,81 @@ impl LogServer {
         cx.mark(Mark::ObsoleteLogDiscarded);
         self.forget_log(cx);
         self.log.discard_all(cx, epoch);
+    }
+}
+
+impl Copying {
+    /// Reads `(after, through]` from the other replicas. Resumes the dry run of an earlier epoch, if there is
+    /// one.
+    fn begin_dry_run(
+        &mut self,
+        cx: &mut Cx<'_>,
+        plan: &EpochPlan,
+        after: Version,
+        through: Version,
+    ) {
+        let at = self.rebuild().map_or(after, |earlier| earlier.reader.at);
+        self.start(Task::Rebuild(Rebuild {
+            reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch),
+            epoch: plan.epoch,
+            leader: plan.leader,
+            through,
+            failed_rounds: 0,
+            unconfirmed: plan.log_servers.iter().copied().collect(),
+        }));
+        self.progress_rebuild(cx);
+    }
+
+    /// Sends the next requests, or the unanswered ones again.
+    pub(in crate::role) fn progress_rebuild(&mut self, cx: &mut Cx<'_>) {
+        let Some(rebuild) = self.rebuild() else { return };
+        if !rebuild.has_read_all() {
+            return self.ask(cx);
+        }
+        for server in &rebuild.unconfirmed {
+            cx.send(*server, rebuild.epoch, Confirm { number: self.last_round() });
+        }
+        cx.arm_after(LogTimer::Copies.key(), Duration::from_millis(cx.knobs.retransmit_ms));
+    }
+}
+
+fn refuse_rebuild(cx: &mut Cx<'_>, leader: Endpoint, epoch: Epoch, why: &str) {
+    let detail = format!("this log is not rebuilt for now, because {why}");
+    cx.note(Note::Warning { code: "rebuild_postponed", detail: detail.clone() });
+    refuse_role(cx, leader, epoch, Code::NodeNeeded, detail);
+}
+
+/// Whether the log is from before its slot gained streams (I18).
+pub(super) fn is_obsolete(cx: &Cx<'_>, log: &Log, plan: &EpochPlan) -> bool {
+    let (node, seats) = (cx.me.node, &plan.seats);
+    log.epoch() < seats.configuration().obsolete_before(node, seats.slot_of(node))
+        && !cx.has_bug(InjectedBug::KeepObsolete)
+}
+
+/// The highest version that the readable part of the log shows to have been committed before `epoch`.
+fn committed_before(log: &Log, epoch: Epoch) -> Version {
+    let damaged = log.damage().filter(|_| log.epoch() < epoch);
+    let intact = damaged.map_or(Version::ZERO, |damaged| damaged.intact_through());
+    intact.max(log.meta().committed_before(epoch))
+}
+
+fn has_forked(log: &Log, catch_up: &CatchUp) -> bool {
+    log.meta().member_of() > catch_up.present_in
+        || committed_before(log, catch_up.absent_since) > catch_up.absent_from
+}
+
+fn answer_lock_damaged(cx: &mut Cx<'_>, log: &Log, leader: Endpoint, epoch: Epoch, lock: Lock) {
+    if log.meta().member_of() > lock.generation {
+        return refuse_outdated(cx, leader, epoch, lock.generation);
+    }
+    let known_committed = committed_before(log, lock.generation.plus(1));
+    cx.send(leader, epoch, LogDamaged::Closed { known_committed });
+}
+
+/// Asks the leader for a generation without this server.
+pub(in crate::role) fn report_damage(cx: &mut Cx<'_>, epochs: &Epochs) {
+    let plan = epochs.generation().map(Generation::plan);
+    if let Some(plan) = plan.filter(|plan| plan.replication > 1) {
+        cx.send(plan.leader, plan.epoch, LogDamaged::Open);
     }
 }

@@ -21,11 +21,11 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use common::{Cx, InjectedBug, Mark, Note, SegmentId, StreamId, Time};
 
-use super::block::Finder;
+use super::block::{Finder, Repairs};
 use crate::log::index::BlockRef;
-use crate::log::{ReadFailure, ReadId};
-use crate::role::lookup::Then;
-use crate::role::{LogServer, SCRUB};
+use crate::log::{Log, ReadFailure, ReadId};
+use crate::role::lookup::{IndexLookups, Then};
+use crate::timer::LogTimer;
 
 /// The longest delay before the first pass, which leaves the disk to clients after a start.
 const SETTLING: Duration = Duration::from_secs(60);
@@ -96,65 +96,64 @@ impl Scrub {
         self.pass = Some(ScrubPass { began: cx.now, ended: None, blocks: 0, bytes: 0, damaged: 0 });
     }
 
-    pub(in crate::role) fn check(&self) {
-        assert!(self.reading.is_none() || self.pass.is_some(), "a read is part of a pass");
-        for pass in self.pass.iter().chain(&self.last) {
-            assert!(pass.damaged <= pass.blocks, "{} of {} are bad", pass.damaged, pass.blocks);
-        }
-    }
-}
-
-impl LogServer {
     /// Schedules the first pass. Called when the log has been opened.
-    pub(in crate::role) fn begin_scrub(&mut self, cx: &mut Cx<'_>) {
-        assert!(self.scrub.pass.is_none(), "the first pass comes later");
+    pub(in crate::role) fn begin(&mut self, cx: &mut Cx<'_>) {
+        assert!(self.pass.is_none(), "the first pass comes later");
         if cx.knobs.scrub_bytes_per_second > 0 {
-            cx.arm_after(SCRUB, SETTLING.min(Duration::from_millis(cx.knobs.scrub_rest_ms)));
+            cx.arm_after(
+                LogTimer::Scrub.key(),
+                SETTLING.min(Duration::from_millis(cx.knobs.scrub_rest_ms)),
+            );
         }
     }
 
     /// Reads the next blocks, or ends the pass.
-    pub(in crate::role) fn handle_scrub_timer(&mut self, cx: &mut Cx<'_>) {
-        assert!(self.scrub.reading.is_none(), "one read at a time");
-        if !self.log.is_open() || self.log.is_stopping() {
+    pub(in crate::role) fn handle_timer(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        lookups: &mut IndexLookups,
+    ) {
+        assert!(self.reading.is_none(), "one read at a time");
+        if !log.is_open() || log.is_stopping() {
             return;
         }
-        if self.scrub.pass.is_none() {
-            self.scrub.begin_pass(cx, self.log.store().segment_ids().collect());
+        if self.pass.is_none() {
+            self.begin_pass(cx, log.store().segment_ids().collect());
         }
-        self.scrub_on(cx);
+        self.read_on(cx, log, lookups);
     }
 
     /// Reads the next blocks of the segment, or goes on with the next one.
-    fn scrub_on(&mut self, cx: &mut Cx<'_>) {
-        let blocks = self.next_scrubbed(cx.knobs.read_bytes);
+    fn read_on(&mut self, cx: &mut Cx<'_>, log: &mut Log, lookups: &mut IndexLookups) {
+        let blocks = self.next_blocks(log, cx.knobs.read_bytes);
         let (Some((_, first)), Some((_, last))) = (blocks.first(), blocks.last()) else {
-            return self.scrub_next(cx);
+            return self.next_segment(cx, log, lookups);
         };
         assert!(
-            first.at <= last.at && first.segment == self.scrub.segment,
+            first.at <= last.at && first.segment == self.segment,
             "a pass goes on in {}: {first:?} to {last:?}",
-            self.scrub.segment
+            self.segment
         );
         let extent = last.at + u64::from(last.bytes) - first.at;
         let count = blocks.len() as u64;
-        let pass = self.scrub.pass.as_mut().expect("a read is part of a pass");
+        let pass = self.pass.as_mut().expect("a read is part of a pass");
         pass.bytes += blocks.iter().map(|(_, block)| u64::from(block.bytes)).sum::<u64>();
         pass.blocks += count;
-        let id = self.log.read(cx, blocks);
-        self.scrub.reading = Some((id, count, extent));
+        let id = log.read(cx, blocks);
+        self.reading = Some((id, count, extent));
     }
 
     /// The next blocks that are still live: one, or more within `bytes_max` from the first.
-    fn next_scrubbed(&mut self, bytes_max: u64) -> Vec<(StreamId, BlockRef)> {
+    fn next_blocks(&mut self, log: &Log, bytes_max: u64) -> Vec<(StreamId, BlockRef)> {
         let mut next: Vec<(StreamId, BlockRef)> = Vec::new();
-        while let Some((stream, block)) = self.scrub.blocks.front().copied() {
+        while let Some((stream, block)) = self.blocks.front().copied() {
             let end = block.at + u64::from(block.bytes);
             if next.first().is_some_and(|(_, first)| end > first.at + bytes_max) {
                 break;
             }
-            self.scrub.blocks.pop_front();
-            if self.log.store().is_live(stream, &block) {
+            self.blocks.pop_front();
+            if log.store().is_live(stream, &block) {
                 next.push((stream, block));
             }
         }
@@ -162,64 +161,79 @@ impl LogServer {
     }
 
     /// Lists the next segment, or ends the pass.
-    fn scrub_next(&mut self, cx: &mut Cx<'_>) {
-        assert!(self.scrub.blocks.is_empty(), "blocks of {} are left", self.scrub.segment);
-        let Some(segment) = self.scrub.remaining.pop_front() else {
-            let pass = self.scrub.pass.take().expect("a pass ends once");
+    fn next_segment(&mut self, cx: &mut Cx<'_>, log: &mut Log, lookups: &mut IndexLookups) {
+        assert!(self.blocks.is_empty(), "blocks of {} are left", self.segment);
+        let Some(segment) = self.remaining.pop_front() else {
+            let pass = self.pass.take().expect("a pass ends once");
             let ended = ScrubPass { ended: Some(cx.now), ..pass };
-            (self.scrub.last, self.scrub.segment) = (Some(ended), SegmentId::ZERO);
+            (self.last, self.segment) = (Some(ended), SegmentId::ZERO);
             cx.mark(Mark::ScrubEnded);
             cx.note(Note::Scrubbed { blocks: ended.blocks, damaged: ended.damaged });
-            return cx.arm_after(SCRUB, Duration::from_millis(cx.knobs.scrub_rest_ms));
+            return cx
+                .arm_after(LogTimer::Scrub.key(), Duration::from_millis(cx.knobs.scrub_rest_ms));
         };
-        self.scrub.segment = segment;
+        self.segment = segment;
         // Read the index pages from disk even if they are cached, to verify them too.
-        match self.log.store().all_index_pages(segment) {
-            Some(index_pages) => self.seek(cx, index_pages, Then::Scrub),
-            None => self.list_segment(cx),
+        match log.store().all_index_pages(segment) {
+            Some(index_pages) => lookups.seek(cx, log, index_pages, Then::Scrub),
+            None => self.list_segment(cx, log, lookups),
         }
     }
 
     /// Lists the live blocks of the current segment and begins to read them. Loads its index pages if needed.
-    pub(in crate::role) fn list_segment(&mut self, cx: &mut Cx<'_>) {
-        match self.log.store().blocks_of(self.scrub.segment, self.log.durable()) {
-            Ok(blocks) => self.scrub.blocks = blocks.into(),
-            Err(missing) => return self.seek(cx, missing, Then::Scrub),
+    pub(in crate::role) fn list_segment(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        lookups: &mut IndexLookups,
+    ) {
+        match log.store().blocks_of(self.segment, log.durable()) {
+            Ok(blocks) => self.blocks = blocks.into(),
+            Err(missing) => return lookups.seek(cx, log, missing, Then::Scrub),
         }
         // Handle one segment per step, so that a log without live blocks does not stall the event loop.
-        if self.scrub.blocks.is_empty() {
-            return cx.arm_after(SCRUB, Duration::ZERO);
+        if self.blocks.is_empty() {
+            return cx.arm_after(LogTimer::Scrub.key(), Duration::ZERO);
         }
-        self.scrub_on(cx);
+        self.read_on(cx, log, lookups);
     }
 
     /// Skips a segment whose index is unreadable. Pulls that need the segment report the error.
-    pub(in crate::role) fn scrub_without(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
-        assert_eq!(segment, self.scrub.segment, "a pass has asked");
-        cx.arm_after(SCRUB, Duration::ZERO);
+    pub(in crate::role) fn skip_segment(&mut self, cx: &mut Cx<'_>, segment: SegmentId) {
+        assert_eq!(segment, self.segment, "a pass has asked");
+        cx.arm_after(LogTimer::Scrub.key(), Duration::ZERO);
     }
 
     /// Handles the completion of a scrub read.
-    pub(in crate::role) fn handle_scrub_read(
+    pub(in crate::role) fn handle_read(
         &mut self,
         cx: &mut Cx<'_>,
+        log: &Log,
+        repairs: &mut Repairs,
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     ) {
-        let (_, count, extent) = self.scrub.reading.take().expect("a pass has read");
+        let (_, count, extent) = self.reading.take().expect("a pass has read");
         if let Err(failures) = result
             && !cx.has_bug(InjectedBug::ScrubBlind)
         {
             let damaged = failures.len() as u64;
             assert!(damaged <= count, "{damaged} of {count} blocks are damaged");
-            let pass = self.scrub.pass.as_mut().expect("a read is part of a pass");
+            let pass = self.pass.as_mut().expect("a read is part of a pass");
             pass.damaged += damaged;
-            if self.find_damage(cx, &failures, Finder::Scrub) > 0 {
+            if repairs.find_damage(cx, log, &failures, Finder::Scrub) > 0 {
                 cx.mark(Mark::ScrubFound);
             }
         }
         // The rate is not 0 here, because a disabled scrub never arms its timer.
         let pace = cx.knobs.scrub_bytes_per_second.max(1);
         let pause_us = extent.saturating_mul(1_000_000) / pace;
-        cx.arm_after(SCRUB, Duration::from_micros(pause_us));
+        cx.arm_after(LogTimer::Scrub.key(), Duration::from_micros(pause_us));
+    }
+
+    pub(in crate::role) fn check(&self) {
+        assert!(self.reading.is_none() || self.pass.is_some(), "a read is part of a pass");
+        for pass in self.pass.iter().chain(&self.last) {
+            assert!(pass.damaged <= pass.blocks, "{} of {} are bad", pass.damaged, pass.blocks);
+        }
     }
 }

@@ -13,7 +13,10 @@ use common::message::{Describe, Described};
 use common::{Cx, Endpoint, Mark, RequestId, StreamId};
 
 use crate::format::meta::RELEASED;
-use crate::role::{LogServer, TRIM_SYNC};
+use crate::log::Log;
+use crate::role::LogServer;
+use crate::role::epoch::Epochs;
+use crate::timer::LogTimer;
 
 /// The interval between two comparisons by a prepared log server.
 const PREPARED_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,53 +36,6 @@ pub(in crate::role) struct TrimSync {
 }
 
 impl LogServer {
-    /// Lists the streams to compare with each peer, if a comparison is due. Called at each recruitment.
-    pub(in crate::role) fn plan_trim_sync(&mut self, cx: &Cx<'_>) {
-        let (sync, generation) = (&mut self.trim_sync, self.generation.as_ref());
-        sync.pending.clear();
-        let Some(generation) = generation.filter(|of| sync.is_due && of.plan().replication > 1)
-        else {
-            return;
-        };
-        sync.last_request = sync.last_request.plus(1);
-        let streams = self.log.index().streams();
-        let streams = streams.filter(|(_, of)| of.trimmed_through() != RELEASED).map(|(id, _)| id);
-        for stream in streams.filter(|stream| stream.is_trimmed_by_clients()) {
-            for peer in generation.holders(stream).into_iter().filter(|peer| *peer != cx.me) {
-                sync.pending.entry(peer).or_insert((sync.last_request, Vec::new())).1.push(stream);
-            }
-        }
-        sync.is_due = !sync.pending.is_empty();
-    }
-
-    pub(in crate::role) fn is_syncing_trims(&self) -> bool {
-        !self.trim_sync.pending.is_empty() || self.log.persisted() < self.trim_sync.ticket
-    }
-
-    pub(in crate::role) fn ask_for_trims(&self, cx: &mut Cx<'_>) {
-        if self.serves() && !self.trim_sync.pending.is_empty() {
-            self.trim_sync.pending.keys().for_each(|peer| self.ask_peer_for_trims(cx, *peer));
-            cx.arm_after(TRIM_SYNC, Duration::from_millis(cx.knobs.retransmit_ms));
-        } else if self.is_prepared(cx) {
-            cx.arm_after(TRIM_SYNC, PREPARED_INTERVAL);
-        }
-    }
-
-    pub(in crate::role) fn handle_trim_sync_timer(&mut self, cx: &mut Cx<'_>) {
-        let is_rested = core::mem::replace(&mut self.trim_sync.is_resting, false);
-        if is_rested && self.is_prepared(cx) && self.trim_sync.pending.is_empty() {
-            self.trim_sync.is_due = true;
-            self.plan_trim_sync(cx);
-        }
-        self.trim_sync.is_resting = self.trim_sync.pending.is_empty();
-        self.ask_for_trims(cx);
-    }
-
-    fn is_prepared(&self, cx: &Cx<'_>) -> bool {
-        let seats = self.generation.as_ref().filter(|_| self.serves()).map(|of| &of.plan().seats);
-        seats.is_some_and(|seats| seats.is_prepared(cx.me.node))
-    }
-
     pub(in crate::role) fn handle_described(
         &mut self,
         cx: &mut Cx<'_>,
@@ -89,14 +45,14 @@ impl LogServer {
         let asked = self.trim_sync.pending.get(&from).map(|(request, _)| *request);
         // Ignore a response that trims versions not yet visible here. The request is retransmitted.
         let is_visible =
-            described.streams.iter().all(|of| of.trimmed_through <= self.served_limit());
-        if asked != Some(described.request) || !self.serves() || !is_visible {
+            described.streams.iter().all(|of| of.trimmed_through <= self.log.served_limit());
+        if asked != Some(described.request) || !self.epochs.serves(&self.log) || !is_visible {
             return;
         }
         for state in &described.streams {
             if state.trimmed_through > self.log.store().trimmed_through(state.stream) {
                 cx.mark(Mark::TrimSynced);
-                self.trim_sync.ticket = self.adopt_trim(state);
+                self.trim_sync.ticket = self.trims.adopt(&mut self.log, state);
             }
         }
         let sync = &mut self.trim_sync;
@@ -108,12 +64,61 @@ impl LogServer {
         }
         sync.last_request = sync.last_request.plus(1);
         sync.pending.insert(from, (sync.last_request, streams));
-        self.ask_peer_for_trims(cx, from);
+        self.trim_sync.ask_peer(cx, &self.epochs, from);
+    }
+}
+
+impl TrimSync {
+    /// Lists the streams to compare with each peer, if a comparison is due. Called at each recruitment.
+    pub(in crate::role) fn plan(&mut self, cx: &Cx<'_>, log: &Log, epochs: &Epochs) {
+        let (sync, generation) = (self, epochs.generation());
+        sync.pending.clear();
+        let Some(generation) = generation.filter(|of| sync.is_due && of.plan().replication > 1)
+        else {
+            return;
+        };
+        sync.last_request = sync.last_request.plus(1);
+        let streams = log.index().streams();
+        let streams = streams.filter(|(_, of)| of.trimmed_through() != RELEASED).map(|(id, _)| id);
+        for stream in streams.filter(|stream| stream.is_trimmed_by_clients()) {
+            for peer in generation.holders(stream).into_iter().filter(|peer| *peer != cx.me) {
+                sync.pending.entry(peer).or_insert((sync.last_request, Vec::new())).1.push(stream);
+            }
+        }
+        sync.is_due = !sync.pending.is_empty();
     }
 
-    fn ask_peer_for_trims(&self, cx: &mut Cx<'_>, peer: Endpoint) {
-        let (request, streams) = &self.trim_sync.pending[&peer];
-        let streams = streams.iter().copied().take(cx.knobs.pull_streams_max as usize).collect();
-        cx.send(peer, self.epoch(), Describe { request: *request, streams });
+    pub(in crate::role) fn is_running(&self, log: &Log) -> bool {
+        !self.pending.is_empty() || log.persisted() < self.ticket
     }
+
+    pub(in crate::role) fn ask(&self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        if epochs.serves(log) && !self.pending.is_empty() {
+            self.pending.keys().for_each(|peer| self.ask_peer(cx, epochs, *peer));
+            cx.arm_after(LogTimer::TrimSync.key(), Duration::from_millis(cx.knobs.retransmit_ms));
+        } else if is_prepared(cx, log, epochs) {
+            cx.arm_after(LogTimer::TrimSync.key(), PREPARED_INTERVAL);
+        }
+    }
+
+    pub(in crate::role) fn handle_timer(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        let is_rested = core::mem::replace(&mut self.is_resting, false);
+        if is_rested && is_prepared(cx, log, epochs) && self.pending.is_empty() {
+            self.is_due = true;
+            self.plan(cx, log, epochs);
+        }
+        self.is_resting = self.pending.is_empty();
+        self.ask(cx, log, epochs);
+    }
+
+    fn ask_peer(&self, cx: &mut Cx<'_>, epochs: &Epochs, peer: Endpoint) {
+        let (request, streams) = &self.pending[&peer];
+        let streams = streams.iter().copied().take(cx.knobs.pull_streams_max as usize).collect();
+        cx.send(peer, epochs.current(), Describe { request: *request, streams });
+    }
+}
+
+fn is_prepared(cx: &Cx<'_>, log: &Log, epochs: &Epochs) -> bool {
+    let seats = epochs.generation().filter(|_| epochs.serves(log)).map(|of| &of.plan().seats);
+    seats.is_some_and(|seats| seats.is_prepared(cx.me.node))
 }

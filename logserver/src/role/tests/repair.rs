@@ -217,7 +217,7 @@ fn a_block_that_is_still_in_memory_needs_nobody() {
     rig.send(proxy(), 1, Announce { known_committed: Version(40) });
     // Frames of 10, 20 and 30 take a page each.
     rig.disk.flip(SEGMENT, 4 * PAGE_BYTES + 128 + 40 + 20);
-    rig.run(|server, cx| server.handle_scrub_timer(cx));
+    rig.run(|server, cx| server.handle_timer(cx, crate::timer::LogTimer::Scrub));
     rig.settle();
     assert!(asked(&mut rig).is_empty() && rig.marks.contains(&Mark::MendedFromTail));
     assert_eq!(rig.server.status().mends.mended, 1);

@@ -1,0 +1,128 @@
+//! Holds the task that copies from other replicas. It owns the timer `Copies`, and gets the responses.
+//!
+//! The tasks exclude each other: a move begins only in a serving epoch, a catch-up or a rebuild ends that
+//! epoch here, and a rebuild comes before its catch-up.
+
+use core::mem::discriminant;
+use std::collections::BTreeSet;
+
+use common::connectivity::Connectivity;
+use common::message::PullProbeReply;
+use common::{Cx, Endpoint, NodeId};
+
+use super::follower::Follower;
+use super::moves::Copier;
+use super::rebuild::Rebuild;
+use crate::role::epoch::Epochs;
+use crate::timer::LogTimer;
+
+/// The running task, and the state that outlasts it.
+#[derive(Clone, Debug, Default)]
+pub(in crate::role) struct Copying {
+    /// The number of the last round, by this task or an earlier one.
+    last_round: u64,
+    /// Nodes that are unreachable, or whose disk hangs.
+    unusable: BTreeSet<NodeId>,
+    task: Task,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::role) enum Task {
+    #[default]
+    Idle,
+    CatchUp(Follower),
+    Rebuild(Rebuild),
+    Move(Copier),
+}
+
+impl Copying {
+    /// Starts a task, or replaces one of the same kind.
+    pub(super) fn start(&mut self, task: Task) {
+        let is_free =
+            matches!(self.task, Task::Idle) || discriminant(&self.task) == discriminant(&task);
+        assert!(is_free, "{task:?} begins during {:?}", self.task);
+        self.task = task;
+    }
+
+    pub(in crate::role) fn stop(&mut self) -> Task {
+        core::mem::take(&mut self.task)
+    }
+
+    pub(in crate::role) fn stop_if(&mut self, is_over: impl FnOnce(&Task) -> bool) {
+        if is_over(&self.task) {
+            self.stop();
+        }
+    }
+
+    /// Begins the task's next round, or follows up on the current one.
+    pub(in crate::role) fn ask(&mut self, cx: &mut Cx<'_>) {
+        let follower = match &mut self.task {
+            Task::Idle => panic!("no task is copying"),
+            Task::CatchUp(follower) | Task::Move(Copier { follower, .. }) => follower,
+            Task::Rebuild(rebuild) => &mut rebuild.reader,
+        };
+        follower.ask(cx, &mut self.last_round, &self.unusable);
+    }
+
+    pub(in crate::role) const fn task(&self) -> &Task {
+        &self.task
+    }
+
+    pub(super) const fn last_round(&self) -> u64 {
+        self.last_round
+    }
+
+    pub(in crate::role) const fn follower(&self) -> Option<&Follower> {
+        if let Task::CatchUp(follower) = &self.task { Some(follower) } else { None }
+    }
+
+    pub(super) const fn follower_mut(&mut self) -> Option<&mut Follower> {
+        if let Task::CatchUp(follower) = &mut self.task { Some(follower) } else { None }
+    }
+
+    pub(super) const fn rebuild(&self) -> Option<&Rebuild> {
+        if let Task::Rebuild(rebuild) = &self.task { Some(rebuild) } else { None }
+    }
+
+    pub(super) const fn rebuild_mut(&mut self) -> Option<&mut Rebuild> {
+        if let Task::Rebuild(rebuild) = &mut self.task { Some(rebuild) } else { None }
+    }
+
+    pub(in crate::role) const fn copier(&self) -> Option<&Copier> {
+        if let Task::Move(copier) = &self.task { Some(copier) } else { None }
+    }
+
+    pub(super) const fn copier_mut(&mut self) -> Option<&mut Copier> {
+        if let Task::Move(copier) = &mut self.task { Some(copier) } else { None }
+    }
+
+    /// Makes a catch-up or a move ask again at once if the usable sources have changed.
+    pub(super) fn observe(&mut self, cx: &mut Cx<'_>, connectivity: &Connectivity) {
+        let nodes = connectivity.links().map(|(node, _)| node);
+        let unusable = nodes.filter(|node| !connectivity.can_use(cx.me.node, *node)).collect();
+        let is_changed = core::mem::replace(&mut self.unusable, unusable) != self.unusable;
+        let follower = self.follower().or(self.copier().map(|of| &of.follower));
+        if is_changed && follower.is_some_and(|follower| follower.is_asking) {
+            cx.arm(LogTimer::Copies.key(), cx.now);
+        }
+    }
+
+    pub(in crate::role) fn handle_probe_reply(
+        &mut self,
+        cx: &mut Cx<'_>,
+        epochs: &Epochs,
+        from: Endpoint,
+        reply: PullProbeReply,
+    ) {
+        let follower = match &mut self.task {
+            Task::Rebuild(rebuild) => &mut rebuild.reader,
+            Task::CatchUp(follower) | Task::Move(Copier { follower, .. })
+                if !follower.is_over(epochs.locked()) =>
+            {
+                follower
+            }
+            _ => return,
+        };
+        follower.take_probe_reply(cx, from.node, reply);
+    }
+}
