@@ -169,7 +169,7 @@ impl Leader {
     /// `min_replicas` and the log servers that are missing, while this candidate waits for lack of them.
     #[must_use]
     pub fn replica_shortage(&self) -> Option<(u8, Vec<NodeId>)> {
-        let minimum = self.cluster.membership().seats.configuration().min_replicas?;
+        let minimum = self.cluster.configuration().min_replicas?;
         let Some(Wait::LogServers(missing)) = &self.election.wait else { return None };
         Some((minimum, missing.clone()))
     }
@@ -196,26 +196,6 @@ impl Election {
         self.handed_over = leader;
     }
 
-    pub(super) fn is_handed_over_by(&self, leader: NodeId, epoch: Epoch) -> bool {
-        self.handed_over == Some((leader, epoch))
-    }
-
-    pub(super) const fn is_leading(&self) -> bool {
-        self.is_leading
-    }
-
-    pub(super) const fn heard(&self) -> Epoch {
-        self.heard
-    }
-
-    pub(super) const fn heard_from(&self) -> Option<Peer> {
-        self.heard_from
-    }
-
-    pub(super) const fn beat_at(&self) -> Time {
-        self.beat_at
-    }
-
     pub(super) const fn begin_attempt(&mut self, now: Time) {
         self.since = now;
     }
@@ -239,11 +219,6 @@ impl Election {
         self.takeovers_without_beat = self.takeovers_without_beat.saturating_add(1);
     }
 
-    fn begin_wait(&mut self, wait: Wait) {
-        self.is_leading = false;
-        self.wait = Some(wait);
-    }
-
     pub(super) const fn end_wait(&mut self) -> Option<Wait> {
         self.wait.take()
     }
@@ -253,6 +228,22 @@ impl Election {
         self.yields = 0;
         self.handed_over = None;
         cluster.has_rivals() && !core::mem::replace(&mut self.is_leading, true)
+    }
+
+    /// Whether this node should let other candidates lead because it is leaving. A removed node never leads.
+    /// A drained node that already leads continues, since it could otherwise never write its decisions.
+    pub(super) fn should_yield(&mut self, cluster: &Cluster, me: NodeId) -> bool {
+        let membership = cluster.membership();
+        if !cluster.has_rivals() || !membership.is_leaving(me) {
+            return false;
+        }
+        self.yields += u32::from(!self.is_leading);
+        let may_wait = !self.is_leading && self.yields <= YIELDS_MAX;
+        membership.removed.contains(&me) || may_wait
+    }
+
+    pub(super) fn is_handed_over_by(&self, leader: NodeId, epoch: Epoch) -> bool {
+        self.handed_over == Some((leader, epoch))
     }
 
     pub(super) fn waiting_for(&self) -> String {
@@ -311,18 +302,6 @@ impl Election {
         (is_better && !cx.has_bug(InjectedBug::LinksIgnored)).then_some(best)
     }
 
-    /// Whether this node should let other candidates lead because it is leaving. A removed node never leads.
-    /// A drained node that already leads continues, since it could otherwise never write its decisions.
-    pub(super) fn should_yield(&mut self, cluster: &Cluster, me: NodeId) -> bool {
-        let membership = cluster.membership();
-        if !cluster.has_rivals() || !membership.is_leaving(me) {
-            return false;
-        }
-        self.yields += u32::from(!self.is_leading);
-        let may_wait = !self.is_leading && self.yields <= YIELDS_MAX;
-        membership.removed.contains(&me) || may_wait
-    }
-
     /// How long a follower waits for a beat before it takes over. Jitter keeps two followers from trying at
     /// once. A candidate that takes over repeatedly without hearing a leader may be cut off from a live
     /// leader. The two would keep deposing each other, so the timeout doubles each time.
@@ -330,6 +309,27 @@ impl Election {
         let doublings = self.takeovers_without_beat.saturating_sub(1).min(DEAF_DOUBLINGS_MAX);
         let silence_us = (cx.knobs.leader_silence_ms * 1000) << doublings;
         Duration::from_micros(silence_us + cx.rng.below(silence_us / 2 + 1))
+    }
+
+    pub(super) const fn is_leading(&self) -> bool {
+        self.is_leading
+    }
+
+    pub(super) const fn heard(&self) -> Epoch {
+        self.heard
+    }
+
+    pub(super) const fn heard_from(&self) -> Option<Peer> {
+        self.heard_from
+    }
+
+    pub(super) const fn beat_at(&self) -> Time {
+        self.beat_at
+    }
+
+    fn begin_wait(&mut self, wait: Wait) {
+        self.is_leading = false;
+        self.wait = Some(wait);
     }
 
     pub(super) fn check(&self, epoch: Epoch) {

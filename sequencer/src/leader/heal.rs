@@ -118,7 +118,7 @@ impl Healing {
 
 /// An empty request that does not let the knob `spread_replicas` turn spreading on.
 fn healing_request(cluster: &Cluster) -> Reconfiguration {
-    let configuration = cluster.membership().seats.configuration();
+    let configuration = cluster.configuration();
     let is_spread = cluster.change().map_or(configuration.is_spread, |change| change.is_spread);
     let mut wanted = Reconfiguration::default();
     wanted.spread = (!is_spread).then_some(false);

@@ -34,10 +34,6 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn is_live(&self, node: NodeId) -> bool {
-        self.incarnations.contains_key(&node)
-    }
-
     pub(super) fn note_gone(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.gone.extend(nodes);
     }
@@ -45,26 +41,6 @@ impl Liveness {
     /// Forgets the incarnations and all suspicions, which only a leader keeps current.
     pub(super) fn step_down(&mut self) {
         *self = Self { silent_ticks: core::mem::take(&mut self.silent_ticks), ..Self::default() };
-    }
-
-    pub(super) const fn incarnations(&self) -> &BTreeMap<NodeId, Peer> {
-        &self.incarnations
-    }
-
-    pub(super) const fn gone(&self) -> &BTreeSet<NodeId> {
-        &self.gone
-    }
-
-    pub(super) const fn doubted(&self) -> &BTreeSet<NodeId> {
-        &self.doubted
-    }
-
-    pub(super) const fn shunned(&self) -> &BTreeSet<NodeId> {
-        &self.shunned
-    }
-
-    pub(super) const fn overdue(&self) -> &BTreeSet<NodeId> {
-        &self.overdue
     }
 
     pub(super) fn begin_finding(&mut self) {
@@ -144,6 +120,24 @@ impl Liveness {
         self.overdue = absent.filter(|node| self.is_overdue(cx, timeouts, *node)).collect();
     }
 
+    /// Called after the claim. The recovery does not wait for new nodes, because no node is connected to them
+    /// yet.
+    pub(super) fn expect_joined(&mut self, cx: &mut Cx<'_>, cluster: &Cluster, changes: &[Change]) {
+        for change in changes {
+            let Change::Join(card) = change else { continue };
+            let joined = cluster.membership().joined.of_disk(card.disk);
+            if let Some(joined) = joined.filter(|joined| !self.heard_at.contains_key(&joined.node))
+            {
+                cx.mark(Mark::NodeJoined);
+                self.note_gone([joined.node]);
+            }
+        }
+    }
+
+    pub(super) fn is_live(&self, node: NodeId) -> bool {
+        self.incarnations.contains_key(&node)
+    }
+
     /// Whether `node` has answered the last polls.
     pub(super) fn is_responsive(&self, node: NodeId) -> bool {
         self.is_live(node) && self.silent_ticks.get(&node).is_some_and(|ticks| *ticks <= 1)
@@ -166,18 +160,24 @@ impl Liveness {
         limit_ms > 0 && self.silence(timeouts, cx.now, node) > Duration::from_millis(limit_ms)
     }
 
-    /// Called after the claim. The recovery does not wait for new nodes, because no node is connected to them
-    /// yet.
-    pub(super) fn expect_joined(&mut self, cx: &mut Cx<'_>, cluster: &Cluster, changes: &[Change]) {
-        for change in changes {
-            let Change::Join(card) = change else { continue };
-            let joined = cluster.membership().joined.of_disk(card.disk);
-            if let Some(joined) = joined.filter(|joined| !self.heard_at.contains_key(&joined.node))
-            {
-                cx.mark(Mark::NodeJoined);
-                self.note_gone([joined.node]);
-            }
-        }
+    pub(super) const fn incarnations(&self) -> &BTreeMap<NodeId, Peer> {
+        &self.incarnations
+    }
+
+    pub(super) const fn gone(&self) -> &BTreeSet<NodeId> {
+        &self.gone
+    }
+
+    pub(super) const fn doubted(&self) -> &BTreeSet<NodeId> {
+        &self.doubted
+    }
+
+    pub(super) const fn shunned(&self) -> &BTreeSet<NodeId> {
+        &self.shunned
+    }
+
+    pub(super) const fn overdue(&self) -> &BTreeSet<NodeId> {
+        &self.overdue
     }
 
     pub(super) fn check(&self) {

@@ -40,10 +40,6 @@ impl RegisterClient {
         self.ask(cx, RegisterOp::Cas { expect: self.revision, value: state.encode() });
     }
 
-    pub(super) const fn revision(&self) -> Revision {
-        self.revision
-    }
-
     pub(super) fn read(&mut self, cx: &mut Cx<'_>) {
         self.published_before_read = self.published;
         self.ask(cx, RegisterOp::Read);
@@ -100,23 +96,10 @@ impl RegisterClient {
         self.request += 1;
     }
 
-    pub(super) fn is_reachable(&self, now: Time, finding: Duration) -> bool {
-        let patience = (REGISTER_FINDINGS * finding).max(REGISTER_RESPONSES * self.took);
-        self.asked_at.is_none_or(|at| now.since(at) <= patience)
-    }
-
     /// Called when nothing was written. The phase's timer retries with a growing backoff.
     pub(super) fn back_off(&mut self, cx: &mut Cx<'_>) {
         let wait = self.backoff.next(cx.knobs.register_backoff_ms_max, cx.rng);
         cx.arm_after(RETRY, wait);
-    }
-
-    fn ask(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
-        // Only the response to the newest request counts. The outcome of an older write is learned by
-        // reading.
-        self.request += 1;
-        self.asked_at.get_or_insert(cx.now);
-        cx.register(RegisterRequest { id: self.request, op });
     }
 
     pub(super) const fn set_revision(&mut self, revision: Revision) {
@@ -127,6 +110,15 @@ impl RegisterClient {
         self.published = self.published.max(generation);
     }
 
+    pub(super) fn is_reachable(&self, now: Time, finding: Duration) -> bool {
+        let patience = (REGISTER_FINDINGS * finding).max(REGISTER_RESPONSES * self.took);
+        self.asked_at.is_none_or(|at| now.since(at) <= patience)
+    }
+
+    pub(super) const fn revision(&self) -> Revision {
+        self.revision
+    }
+
     pub(super) const fn published_before_read(&self) -> Epoch {
         self.published_before_read
     }
@@ -134,6 +126,14 @@ impl RegisterClient {
     #[cfg(test)]
     pub(super) const fn last_request(&self) -> u64 {
         self.request
+    }
+
+    fn ask(&mut self, cx: &mut Cx<'_>, op: RegisterOp) {
+        // Only the response to the newest request counts. The outcome of an older write is learned by
+        // reading.
+        self.request += 1;
+        self.asked_at.get_or_insert(cx.now);
+        cx.register(RegisterRequest { id: self.request, op });
     }
 
     pub(super) fn check(&self) {

@@ -80,7 +80,7 @@ impl Warnings {
             cx.note(Note::Warning { code: "setting_not_in_force", detail: detail.clone() });
         }
         self.settings = warnings;
-        let is_unset = cluster.membership().seats.configuration().min_replicas.is_none();
+        let is_unset = cluster.configuration().min_replicas.is_none();
         if is_unset
             && current.replication() >= 3
             && !core::mem::replace(&mut self.has_warned_of_minimum, true)
@@ -143,8 +143,7 @@ fn file_warnings(cx: &Cx<'_>, cluster: &Cluster, wanted: &Placement) -> Vec<Stri
 /// A warning if two replicas of a stream can be in one failure domain.
 fn label_warning(cx: &Cx<'_>, cluster: &Cluster, wanted: &Placement) -> Option<String> {
     let nodes: Vec<NodeId> = wanted.slot_ids().map(|slot| cluster.node_in(slot)).collect();
-    let (replication, configuration) =
-        (wanted.replication(), cluster.membership().seats.configuration());
+    let (replication, configuration) = (wanted.replication(), cluster.configuration());
     let spread = cluster.spread(&nodes, replication);
     if wanted.separates(&spread) {
         return None;

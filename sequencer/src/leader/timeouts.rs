@@ -80,6 +80,15 @@ impl Timeouts {
         self.late_count = 0;
     }
 
+    /// The time from which the phase may continue without the silent nodes.
+    pub(super) fn late_at(&self, cx: &Cx<'_>, health: &Health) -> Time {
+        self.since.plus(self.distance.patience.max(health.scaled(cx.knobs.finding_ms)))
+    }
+
+    pub(super) fn is_late(&self, cx: &Cx<'_>, health: &Health) -> bool {
+        cx.now >= self.late_at(cx, health)
+    }
+
     pub(super) const fn since(&self) -> Time {
         self.since
     }
@@ -90,14 +99,5 @@ impl Timeouts {
 
     pub(super) const fn late_count(&self) -> u32 {
         self.late_count
-    }
-
-    /// The time from which the phase may continue without the silent nodes.
-    pub(super) fn late_at(&self, cx: &Cx<'_>, health: &Health) -> Time {
-        self.since.plus(self.distance.patience.max(health.scaled(cx.knobs.finding_ms)))
-    }
-
-    pub(super) fn is_late(&self, cx: &Cx<'_>, health: &Health) -> bool {
-        cx.now >= self.late_at(cx, health)
     }
 }

@@ -182,7 +182,7 @@ impl Cluster {
 
     /// The change in progress.
     pub(in crate::leader) fn change(&self) -> Option<&PlacementChange> {
-        self.state.membership.seats.configuration().change.as_ref()
+        self.configuration().change.as_ref()
     }
 
     /// The nodes of the target that are not log servers yet.
@@ -205,7 +205,7 @@ impl Cluster {
     /// The log servers that gain streams and keep their logs.
     pub(in crate::leader) fn receivers(&self) -> Vec<NodeId> {
         let Some(current) = self.state.placement() else { return Vec::new() };
-        let slots = self.state.membership.seats.configuration().receivers(&current);
+        let slots = self.configuration().receivers(&current);
         slots.map(|slot| self.node_in(slot)).collect()
     }
 

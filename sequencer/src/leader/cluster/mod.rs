@@ -3,6 +3,7 @@
 mod configuration;
 mod membership;
 
+use common::configuration::Configuration;
 use common::membership::Membership;
 use common::message::Locked;
 use common::register::{Generation, RegisterState};
@@ -37,6 +38,10 @@ impl Cluster {
 
     pub(super) const fn membership(&self) -> &Membership {
         &self.state.membership
+    }
+
+    pub(super) fn configuration(&self) -> &Configuration {
+        self.state.membership.seats.configuration()
     }
 
     pub(super) fn generations(&self) -> &[Generation] {
