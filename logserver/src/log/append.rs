@@ -137,6 +137,124 @@ impl Log {
 }
 
 impl Appender {
+    pub(super) fn start_flush(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        store: &mut Store,
+        files: &mut Files,
+    ) {
+        if self.flight.is_some() || self.gathering.is_empty() {
+            return;
+        }
+        let is_closing =
+            self.active.is_some_and(|id| store.segments().get(&id).is_some_and(|of| of.is_closing));
+        if is_closing && files.next_is_ready() && self.may_roll(cx, files) {
+            let _ = self.roll(cx, store, files);
+        }
+        let mut count = self.fitting_frames(store, cx.knobs.flush_bytes_max);
+        if count == 0 {
+            if !self.roll(cx, store, files) {
+                return;
+            }
+            count = self.fitting_frames(store, cx.knobs.flush_bytes_max);
+            assert!(
+                count > 0,
+                "a frame of {} bytes fits no segment",
+                self.gathering[0].frame_bytes()
+            );
+        }
+        if count > 1 {
+            cx.mark(Mark::GroupFlush);
+        }
+        self.write_group(cx, io, store, count);
+    }
+
+    /// Completes a flush. Its last version counts as durable only now, after the barrier (I7).
+    pub(super) fn handle_flushed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        store: &mut Store,
+        meta: &mut MetaSlots,
+    ) {
+        let flight = self.flight.take().expect("one flush was in flight");
+        assert!(
+            flight.last_sequence > self.durable_sequence && flight.last_version > self.durable,
+            "I7: {} after {}, {} after {}",
+            flight.last_sequence,
+            self.durable_sequence,
+            flight.last_version,
+            self.durable
+        );
+        // The first flush of a segment allows the previous segment to be recycled.
+        let active = self.active.and_then(|id| store.segments().get(&id));
+        if active.is_some_and(|of| of.first_sequence > self.durable_sequence) {
+            store.allow_recycling();
+        }
+        self.durable_sequence = flight.last_sequence;
+        self.durable = flight.last_version;
+        meta.witness_tip(self);
+        cx.note(Note::Durable { epoch: flight.last_epoch, version: self.durable });
+        io.emit(LogEvent::Flushed);
+    }
+
+    /// Advances to a frame that opening has found.
+    pub(super) fn restore_tip(&mut self, tip: Tip) {
+        self.tip = tip;
+        self.last = tip.version;
+        self.known_committed = self.known_committed.max(tip.known_committed);
+    }
+
+    /// Counts all restored frames as durable. Opening makes them so before it ends.
+    pub(super) fn finish_restoring(&mut self, meta: &MetaSlots) {
+        // The latest epoch recruited this server but left no frame, so the log ends where that epoch began.
+        let latest = meta.epochs().last().copied();
+        if let Some(start) = latest.filter(|start| start.epoch > self.tip.epoch) {
+            self.last = start.previous_version;
+        }
+        self.durable_sequence = self.tip.sequence;
+        self.durable = self.last;
+    }
+
+    pub(super) fn raise_known_committed(&mut self, version: Version) {
+        self.known_committed = self.known_committed.max(version);
+    }
+
+    /// Moves the end of a flushed log, without a frame.
+    pub(super) const fn end_at(&mut self, version: Version) {
+        self.last = version;
+        self.durable = version;
+    }
+
+    /// Sets the frame that the next one follows, while the log is not open.
+    pub(super) const fn set_tip(&mut self, tip: Tip) {
+        self.tip = tip;
+    }
+
+    /// The bytes that are accepted but not yet durable.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.gathering_bytes + self.flight.map_or(0, |flight| flight.bytes)
+    }
+
+    /// Whether frames wait because no segment has room for them.
+    pub(crate) fn waits_for_segment(&self) -> bool {
+        self.flight.is_none() && !self.gathering.is_empty()
+    }
+
+    /// Whether everything accepted is durable.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.flight.is_none() && self.gathering.is_empty()
+    }
+
+    pub(super) const fn is_flushing(&self) -> bool {
+        self.flight.is_some()
+    }
+
+    pub(super) fn gathered_count(&self) -> usize {
+        self.gathering.len()
+    }
+
     pub(super) const fn active(&self) -> Option<SegmentId> {
         self.active
     }
@@ -183,39 +301,6 @@ impl Appender {
         self.gathering.clear();
         self.gathering_bytes = 0;
         self.last = self.durable;
-    }
-
-    pub(super) fn start_flush(
-        &mut self,
-        cx: &mut Cx<'_>,
-        io: &mut Io,
-        store: &mut Store,
-        files: &mut Files,
-    ) {
-        if self.flight.is_some() || self.gathering.is_empty() {
-            return;
-        }
-        let is_closing =
-            self.active.is_some_and(|id| store.segments().get(&id).is_some_and(|of| of.is_closing));
-        if is_closing && files.next_is_ready() && self.may_roll(cx, files) {
-            let _ = self.roll(cx, store, files);
-        }
-        let mut count = self.fitting_frames(store, cx.knobs.flush_bytes_max);
-        if count == 0 {
-            if !self.roll(cx, store, files) {
-                return;
-            }
-            count = self.fitting_frames(store, cx.knobs.flush_bytes_max);
-            assert!(
-                count > 0,
-                "a frame of {} bytes fits no segment",
-                self.gathering[0].frame_bytes()
-            );
-        }
-        if count > 1 {
-            cx.mark(Mark::GroupFlush);
-        }
-        self.write_group(cx, io, store, count);
     }
 
     /// Makes the next segment the active one. Returns `false` if none is ready, or if `may_roll` forbids it.
@@ -348,91 +433,6 @@ impl Appender {
             .for_each(|piece| data.push(piece.clone()));
         let end = store.add_blocks(&header, &entries, frame.blocks, at, tail_bytes_max);
         assert_eq!(end, start + header.frame_bytes, "{} has the length it claims", header.sequence);
-    }
-
-    /// Completes a flush. Its last version counts as durable only now, after the barrier (I7).
-    pub(super) fn handle_flushed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        io: &mut Io,
-        store: &mut Store,
-        meta: &mut MetaSlots,
-    ) {
-        let flight = self.flight.take().expect("one flush was in flight");
-        assert!(
-            flight.last_sequence > self.durable_sequence && flight.last_version > self.durable,
-            "I7: {} after {}, {} after {}",
-            flight.last_sequence,
-            self.durable_sequence,
-            flight.last_version,
-            self.durable
-        );
-        // The first flush of a segment allows the previous segment to be recycled.
-        let active = self.active.and_then(|id| store.segments().get(&id));
-        if active.is_some_and(|of| of.first_sequence > self.durable_sequence) {
-            store.allow_recycling();
-        }
-        self.durable_sequence = flight.last_sequence;
-        self.durable = flight.last_version;
-        meta.witness_tip(self);
-        cx.note(Note::Durable { epoch: flight.last_epoch, version: self.durable });
-        io.emit(LogEvent::Flushed);
-    }
-
-    /// The bytes that are accepted but not yet durable.
-    pub(crate) fn unflushed_bytes(&self) -> u64 {
-        self.gathering_bytes + self.flight.map_or(0, |flight| flight.bytes)
-    }
-
-    /// Whether frames wait because no segment has room for them.
-    pub(crate) fn waits_for_segment(&self) -> bool {
-        self.flight.is_none() && !self.gathering.is_empty()
-    }
-
-    /// Whether everything accepted is durable.
-    pub(crate) fn is_flushed(&self) -> bool {
-        self.flight.is_none() && self.gathering.is_empty()
-    }
-
-    /// Advances to a frame that opening has found.
-    pub(super) fn restore_tip(&mut self, tip: Tip) {
-        self.tip = tip;
-        self.last = tip.version;
-        self.known_committed = self.known_committed.max(tip.known_committed);
-    }
-
-    /// Counts all restored frames as durable. Opening makes them so before it ends.
-    pub(super) fn finish_restoring(&mut self, meta: &MetaSlots) {
-        // The latest epoch recruited this server but left no frame, so the log ends where that epoch began.
-        let latest = meta.epochs().last().copied();
-        if let Some(start) = latest.filter(|start| start.epoch > self.tip.epoch) {
-            self.last = start.previous_version;
-        }
-        self.durable_sequence = self.tip.sequence;
-        self.durable = self.last;
-    }
-
-    pub(super) const fn is_flushing(&self) -> bool {
-        self.flight.is_some()
-    }
-
-    pub(super) fn gathered_count(&self) -> usize {
-        self.gathering.len()
-    }
-
-    pub(super) fn raise_known_committed(&mut self, version: Version) {
-        self.known_committed = self.known_committed.max(version);
-    }
-
-    /// Moves the end of a flushed log, without a frame.
-    pub(super) const fn end_at(&mut self, version: Version) {
-        self.last = version;
-        self.durable = version;
-    }
-
-    /// Sets the frame that the next one follows, while the log is not open.
-    pub(super) const fn set_tip(&mut self, tip: Tip) {
-        self.tip = tip;
     }
 
     pub(super) fn check(&self) {

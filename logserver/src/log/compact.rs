@@ -46,8 +46,17 @@ struct Made {
     spare: u32,
     /// Its data is taken when the write is submitted.
     encoded: Encoded,
-    /// Whether the file has been renamed to its final name.
-    is_there: bool,
+}
+
+/// The progress of the one compaction that may run.
+#[derive(Clone, Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    Walking,
+    Writing(Made),
+    /// The file has its final name, and waits for the readers of the old one.
+    Renamed(Made),
 }
 
 /// The state of compaction.
@@ -55,8 +64,7 @@ struct Made {
 pub(super) struct Compactor {
     /// The eligible segments, each with the time from which `PATIENCE` counts. A failure moves that time.
     thin: BTreeMap<SegmentId, Time>,
-    is_walking: bool,
-    made: Option<Made>,
+    stage: Stage,
     /// A spare was removed to make room, and neither a new spare nor a finished compaction has followed.
     has_displaced: bool,
 }
@@ -84,7 +92,7 @@ impl Compactor {
             return false;
         }
         self.has_displaced = true;
-        let made = self.made.as_ref().expect("a smaller segment is on its way");
+        let Stage::Writing(made) = &self.stage else { panic!("no file is being written") };
         let (spare, file_bytes) = (made.spare, made.encoded.file_bytes);
         cx.mark(Mark::SpareDisplaced);
         // Submit both back to back, so that no request for a new spare takes the freed room.
@@ -101,11 +109,10 @@ impl Compactor {
         store: &mut Store,
         files: &mut Files,
     ) {
-        let is_next = |made: &Made| made.is_there && store.segments()[&made.segment].readers == 1;
-        if !self.made.as_ref().is_some_and(is_next) {
-            return;
-        }
-        let made = self.made.take().expect("it was just looked at");
+        let made = match core::mem::take(&mut self.stage) {
+            Stage::Renamed(made) if store.segments()[&made.segment].readers == 1 => made,
+            other => return self.stage = other,
+        };
         self.has_displaced = false;
         let id = made.segment;
         let (file, file_bytes) = store.replace_file(id, made.edition, made.encoded);
@@ -132,7 +139,7 @@ impl Log {
         let eligible = files.filter(|(id, segment)| self.store.is_eligible(cx, *id, segment));
         self.compactor.thin =
             eligible.map(|(id, _)| (id, before.get(&id).copied().unwrap_or(cx.now))).collect();
-        if self.compactor.is_walking || self.compactor.made.is_some() {
+        if !matches!(self.compactor.stage, Stage::Idle) {
             return;
         }
         let thin = self.compactor.thin.iter();
@@ -152,7 +159,7 @@ impl Log {
         if !self.store.is_indexed_on_disk(segment) {
             return;
         }
-        self.compactor.is_walking = true;
+        self.compactor.stage = Stage::Walking;
         let previous_hash = self.store.segments()[&segment].hash_before;
         let builder = SegmentBuilder::new(cx.knobs.segment_bytes, previous_hash);
         self.walks.begin(cx, &mut self.io, &mut self.store, segment, Goal::Compact(builder));
@@ -165,7 +172,7 @@ impl Log {
         id: SegmentId,
         mut builder: SegmentBuilder,
     ) {
-        self.compactor.is_walking = false;
+        self.compactor.stage = Stage::Idle;
         // The first blocks of a stream may have been trimmed since they were read.
         let contents = builder.list(|stream, version| version > self.store.live_after(id, stream));
         let Some(contents) = contents.filter(|contents| self.store.has_all(id, contents)) else {
@@ -180,7 +187,7 @@ impl Log {
         let encoded = encode_segment(&self.store, &self.meta, id, segment, builder, contents);
         let (edition, file_bytes) = (segment.edition.next(), encoded.file_bytes);
         let spare = self.files.take_number();
-        self.compactor.made = Some(Made { segment: id, edition, spare, encoded, is_there: false });
+        self.compactor.stage = Stage::Writing(Made { segment: id, edition, spare, encoded });
         create_compacted(cx, &mut self.io, spare, file_bytes);
     }
 
@@ -194,7 +201,9 @@ impl Log {
         if is_full && self.compactor.displace_spare(cx, &mut self.io, &mut self.files) {
             return;
         }
-        let made = self.compactor.made.as_mut().expect("a smaller segment is on its way");
+        let Stage::Writing(made) = &mut self.compactor.stage else {
+            panic!("no file is being written")
+        };
         let (spare, id) = (File::Spare(made.spare), made.segment);
         match (op, result) {
             (CompactOp::Create, Ok(output)) => {
@@ -205,7 +214,7 @@ impl Log {
             }
             // There is no room now. Retry after another `PATIENCE`.
             (CompactOp::Create, Err(DiskError::Full)) => {
-                self.compactor.made = None;
+                self.compactor.stage = Stage::Idle;
                 self.compactor.thin.insert(id, cx.now);
                 self.store.unpin(id);
             }
@@ -213,7 +222,11 @@ impl Log {
                 let op = DiskOp::Rename { from: spare, to: made.edition.file(id) };
                 self.io.request(cx, Lane::Background, Purpose::Compact(CompactOp::Name), op);
             }
-            (CompactOp::Name, Ok(_)) => made.is_there = true,
+            (CompactOp::Name, Ok(_)) => {
+                if let Stage::Writing(made) = core::mem::take(&mut self.compactor.stage) {
+                    self.compactor.stage = Stage::Renamed(made);
+                }
+            }
             (op, Err(error)) => self.fail(cx, &Purpose::Compact(op), &error),
         }
     }

@@ -108,10 +108,6 @@ impl Default for Files {
 }
 
 impl Files {
-    pub(super) const fn state(&self) -> LogState {
-        self.state
-    }
-
     pub(super) const fn set_free_bytes(&mut self, bytes: u64) {
         self.free_bytes = bytes;
     }
@@ -190,23 +186,6 @@ impl Files {
         }
     }
 
-    fn end_creating(&mut self, number: u32) {
-        assert_eq!(self.creating, Some(number), "one spare is made at a time");
-        self.creating = None;
-    }
-
-    /// Handles a new spare. A full log opens again once it has all its spares.
-    fn has_space(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
-        let is_stocked = self.spares.len() as u64 >= spares_wanted(cx.knobs);
-        if self.state == LogState::Full && is_stocked {
-            self.state = LogState::Open;
-            cx.mark(Mark::DiskFreed);
-            let detail = "there is room again: commits are taken".to_owned();
-            cx.note(Note::Warning { code: "disk_freed", detail });
-            io.emit(LogEvent::StateChanged);
-        }
-    }
-
     /// Turns an obsolete file into a spare. Removes it instead if there are enough, or if its size is wrong.
     pub(super) fn retire(&mut self, cx: &mut Cx<'_>, io: &mut Io, file: File, file_bytes: u64) {
         let kept = self.spares.len() + self.recycling.len();
@@ -274,15 +253,6 @@ impl Files {
         self.has_space(cx, io);
     }
 
-    pub(super) fn check(&self) {
-        for number in self.spares.iter().chain(&self.recycling).chain(&self.creating) {
-            assert!(*number < self.spare_number, "spare {number} of {}", self.spare_number);
-        }
-        if let Next::Preparing(id) | Next::Ready(id) = self.next {
-            assert!(id < self.next_id, "{id} is prepared below {}", self.next_id);
-        }
-    }
-
     /// Records the free space that a file creation or a listing reported.
     pub(super) fn note_free(&mut self, output: &DiskOutput) {
         if let DiskOutput::Created { free_bytes } | DiskOutput::Listing { free_bytes, .. } = output
@@ -321,5 +291,35 @@ impl Files {
 
     pub(super) const fn next_is_ready(&self) -> bool {
         matches!(self.next, Next::Ready(_))
+    }
+
+    pub(super) const fn state(&self) -> LogState {
+        self.state
+    }
+
+    fn end_creating(&mut self, number: u32) {
+        assert_eq!(self.creating, Some(number), "one spare is made at a time");
+        self.creating = None;
+    }
+
+    /// Handles a new spare. A full log opens again once it has all its spares.
+    fn has_space(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        let is_stocked = self.spares.len() as u64 >= spares_wanted(cx.knobs);
+        if self.state == LogState::Full && is_stocked {
+            self.state = LogState::Open;
+            cx.mark(Mark::DiskFreed);
+            let detail = "there is room again: commits are taken".to_owned();
+            cx.note(Note::Warning { code: "disk_freed", detail });
+            io.emit(LogEvent::StateChanged);
+        }
+    }
+
+    pub(super) fn check(&self) {
+        for number in self.spares.iter().chain(&self.recycling).chain(&self.creating) {
+            assert!(*number < self.spare_number, "spare {number} of {}", self.spare_number);
+        }
+        if let Next::Preparing(id) | Next::Ready(id) = self.next {
+            assert!(id < self.next_id, "{id} is prepared below {}", self.next_id);
+        }
     }
 }

@@ -138,11 +138,7 @@ impl Lookups {
             running.in_flight += 1;
             let segment = running.segment;
             let holder = &store.segments()[&segment];
-            let index_pages_at = holder
-                .segment_index
-                .as_ref()
-                .expect("a segment indexed on disk is sealed")
-                .index_pages_at;
+            let index_pages_at = store.segment_index(segment).index_pages_at;
             let file = holder.file(segment);
             let op = DiskOp::Read {
                 file,

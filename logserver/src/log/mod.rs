@@ -106,7 +106,7 @@ pub(crate) enum LogEvent {
         /// The bodies in the order requested, or the unreadable blocks, ascending by version.
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
     },
-    /// An index lookup has ended. After a success, retry the query that returned [`disk_index::Missing`].
+    /// An index lookup has ended. After a success, retry the query that returned `Missing`.
     LookedUp {
         /// The id that `Log::look_up` returned.
         id: LookupId,
@@ -294,7 +294,7 @@ impl Log {
             return;
         }
         self.appender.start_flush(cx, &mut self.io, &mut self.store, &mut self.files);
-        self.seal_closed(cx, self.store.on_disk().0);
+        self.seal_closed(cx, self.store.last_on_disk());
         self.store.index_sealed(cx, &self.files);
         self.compactor.swap(cx, &mut self.io, &mut self.store, &mut self.files);
         if !self.is_stopping() || self.appender.gathered_count() > 0 {

@@ -84,8 +84,7 @@ impl Log {
         let Reindex { mut entries, waiting } = reindex;
         entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
         let holder = &self.store.segments()[&segment];
-        let segment_index =
-            holder.segment_index.as_ref().expect("a segment indexed on disk is sealed");
+        let segment_index = self.store.segment_index(segment);
         if Contents::of(&entries).as_ref() != Ok(&segment_index.contents) {
             let whole = holder.last.sequence;
             let what = format!(

@@ -12,7 +12,7 @@
 //! segment with few live blocks is rewritten by `compact`.
 //!
 //! All of this work uses the background lane, so a flush waits for a file only if none was ready
-//! ([`Mark::SegmentLate`]). The log detects a full disk when it cannot create a spare. It reports that at
+//! (`Mark::SegmentLate`). The log detects a full disk when it cannot create a spare. It reports that at
 //! once, while the existing files still have room for the commits in flight. It reports that it is open again
 //! when it has all its spares.
 

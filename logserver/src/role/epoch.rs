@@ -409,6 +409,55 @@ impl Epochs {
         self.takeover.take_if(|takeover| takeover.epoch() < epoch);
     }
 
+    /// Records that all log servers of the live epoch are durable through `version`. Either a proxy has
+    /// reported that, or this is the only log server.
+    pub(super) fn raise_claim(&mut self, cx: &Cx<'_>, log: &mut Log, version: Version) {
+        let generation = self.generation.as_mut().expect("it is about the live epoch");
+        generation.claimed = generation.claimed.max(version);
+        if generation.confirmed || cx.has_bug(InjectedBug::ClaimUnwritten) {
+            log.raise_known_committed(generation.claimed);
+        }
+    }
+
+    /// Refuses clients' requests and keeps a lock request for later. Drops other messages, which roles
+    /// retransmit.
+    pub(super) fn hear_while_closed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        epoch: Epoch,
+        message: &Message,
+    ) {
+        if let Message::Lock(lock) = message {
+            let is_newer = self.early_lock.is_none_or(|(_, earlier, _)| epoch >= earlier);
+            if is_newer {
+                self.early_lock = Some((from, epoch, *lock));
+            }
+        } else if let Some(request) = request_of(message) {
+            self.refuse(cx, from, request, Code::Recovering, "the log is being opened");
+        }
+    }
+
+    pub(super) fn end_generation(&mut self) {
+        self.generation.iter_mut().for_each(Generation::end);
+    }
+
+    pub(super) fn leave_generation(&mut self) {
+        self.generation = None;
+    }
+
+    pub(super) const fn take_early_lock(&mut self) -> Option<(Endpoint, Epoch, Lock)> {
+        self.early_lock.take()
+    }
+
+    pub(super) fn set_share(&mut self, share: Option<Share>) {
+        self.share = share;
+    }
+
+    pub(super) const fn generation_mut(&mut self) -> Option<&mut Generation> {
+        self.generation.as_mut()
+    }
+
     /// The recruited epoch, which this server puts on its messages. Zero if there is none.
     pub(super) fn current(&self) -> Epoch {
         self.generation.as_ref().map_or(Epoch::ZERO, |generation| generation.epoch())
@@ -440,14 +489,42 @@ impl Epochs {
         self.answered_lock.filter(|(of, _)| *of == epoch).map(|(_, end)| end)
     }
 
-    /// Records that all log servers of the live epoch are durable through `version`. Either a proxy has
-    /// reported that, or this is the only log server.
-    pub(super) fn raise_claim(&mut self, cx: &Cx<'_>, log: &mut Log, version: Version) {
-        let generation = self.generation.as_mut().expect("it is about the live epoch");
-        generation.claimed = generation.claimed.max(version);
-        if generation.confirmed || cx.has_bug(InjectedBug::ClaimUnwritten) {
-            log.raise_known_committed(generation.claimed);
+    pub(super) fn refuse(
+        &self,
+        cx: &mut Cx<'_>,
+        to: Endpoint,
+        request: RequestId,
+        code: Code,
+        detail: impl Into<String>,
+    ) {
+        cx.note(Note::Refused { code });
+        if code == Code::NotHere && self.share.is_some() {
+            cx.mark(Mark::StreamMoved);
         }
+        let retry_after_ms = if code == Code::Overloaded { OVERLOADED_RETRY_MS } else { 0 };
+        let refusal = Refusal::later(code, detail, retry_after_ms);
+        cx.send(to, self.current(), Refused { request, refusal });
+    }
+
+    /// The state that stays valid when the log's content is discarded.
+    pub(super) fn forget_log(self) -> Self {
+        Self { locked: self.locked, share: self.share, ..Self::default() }
+    }
+
+    pub(super) const fn locked(&self) -> Epoch {
+        self.locked
+    }
+
+    pub(super) const fn generation(&self) -> Option<&Generation> {
+        self.generation.as_ref()
+    }
+
+    pub(super) const fn takeover(&self) -> Option<&Takeover> {
+        self.takeover.as_ref()
+    }
+
+    pub(super) const fn share(&self) -> Option<&Share> {
+        self.share.as_ref()
     }
 
     fn is_being_recruited(&self, epoch: Epoch) -> bool {
@@ -506,83 +583,6 @@ impl Epochs {
             cx.send(*asker, epoch, source);
             cx.send(*asker, epoch, locked);
         }
-    }
-
-    /// Refuses clients' requests and keeps a lock request for later. Drops other messages, which roles
-    /// retransmit.
-    pub(super) fn hear_while_closed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        epoch: Epoch,
-        message: &Message,
-    ) {
-        if let Message::Lock(lock) = message {
-            let is_newer = self.early_lock.is_none_or(|(_, earlier, _)| epoch >= earlier);
-            if is_newer {
-                self.early_lock = Some((from, epoch, *lock));
-            }
-        } else if let Some(request) = request_of(message) {
-            self.refuse(cx, from, request, Code::Recovering, "the log is being opened");
-        }
-    }
-
-    pub(super) fn refuse(
-        &self,
-        cx: &mut Cx<'_>,
-        to: Endpoint,
-        request: RequestId,
-        code: Code,
-        detail: impl Into<String>,
-    ) {
-        cx.note(Note::Refused { code });
-        if code == Code::NotHere && self.share.is_some() {
-            cx.mark(Mark::StreamMoved);
-        }
-        let retry_after_ms = if code == Code::Overloaded { OVERLOADED_RETRY_MS } else { 0 };
-        let refusal = Refusal::later(code, detail, retry_after_ms);
-        cx.send(to, self.current(), Refused { request, refusal });
-    }
-
-    /// The state that stays valid when the log's content is discarded.
-    pub(super) fn forget_log(self) -> Self {
-        Self { locked: self.locked, share: self.share, ..Self::default() }
-    }
-
-    pub(super) fn end_generation(&mut self) {
-        self.generation.iter_mut().for_each(Generation::end);
-    }
-
-    pub(super) fn leave_generation(&mut self) {
-        self.generation = None;
-    }
-
-    pub(super) const fn take_early_lock(&mut self) -> Option<(Endpoint, Epoch, Lock)> {
-        self.early_lock.take()
-    }
-
-    pub(super) fn set_share(&mut self, share: Option<Share>) {
-        self.share = share;
-    }
-
-    pub(super) const fn locked(&self) -> Epoch {
-        self.locked
-    }
-
-    pub(super) const fn generation_mut(&mut self) -> Option<&mut Generation> {
-        self.generation.as_mut()
-    }
-
-    pub(super) const fn generation(&self) -> Option<&Generation> {
-        self.generation.as_ref()
-    }
-
-    pub(super) const fn takeover(&self) -> Option<&Takeover> {
-        self.takeover.as_ref()
-    }
-
-    pub(super) const fn share(&self) -> Option<&Share> {
-        self.share.as_ref()
     }
 
     pub(super) fn check(&self, log: &Log) {

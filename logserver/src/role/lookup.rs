@@ -1,6 +1,6 @@
 //! Suspends work that needs the on-disk index, and resumes it when the index pages are loaded.
 //!
-//! The locations of old blocks are not kept in memory (see `log::disk_index`).
+//! The locations of old blocks are not kept in memory (see `log::store::disk_index`).
 //!
 //! ```text
 //! request --Missing--> index lookup --LookedUp--> the request is handled again

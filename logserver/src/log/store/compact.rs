@@ -50,8 +50,7 @@ impl Store {
 
     /// Whether `contents` lists all live blocks of segment `id`.
     pub(in crate::log) fn has_all(&self, id: SegmentId, contents: &Contents) -> bool {
-        let segment_index =
-            self.segments[&id].segment_index.as_ref().expect("a segment indexed on disk is sealed");
+        let segment_index = self.segment_index(id);
         let summaries = segment_index.contents.summaries();
         summaries.filter(|old| old.last > self.live_after(id, old.stream)).all(|old| {
             let stream = self.index_of(Series::of(id)).stream(old.stream);

@@ -266,7 +266,7 @@ impl Store {
     }
 
     /// The in-memory part of the index of a sealed segment.
-    pub(super) fn segment_index(&self, id: SegmentId) -> &SegmentIndex {
+    pub(in crate::log) fn segment_index(&self, id: SegmentId) -> &SegmentIndex {
         self.segments[&id].segment_index.as_ref().expect("a segment indexed on disk is sealed")
     }
 

@@ -61,36 +61,12 @@ impl Store {
     /// Adds a segment or a history file.
     pub(super) fn add_segment(&mut self, id: SegmentId, segment: Segment) {
         let SegmentMap { log, history, .. } = &mut self.segments;
-        if id.is_history() { history } else { log }.insert(id, segment);
+        let files = if id.is_history() { history } else { log };
+        files.insert(id, segment);
     }
 
     pub(super) fn segment_mut(&mut self, id: SegmentId) -> &mut Segment {
         self.segments.get_mut(&id).unwrap_or_else(|| panic!("{id} is not in the log"))
-    }
-
-    pub(super) const fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(super) const fn segments(&self) -> &SegmentMap {
-        &self.segments
-    }
-
-    pub(super) const fn index(&self) -> &Index {
-        &self.index
-    }
-
-    pub(super) const fn on_disk(&self) -> (SegmentId, Version) {
-        self.on_disk
-    }
-
-    pub(super) const fn tail(&self) -> &Tail {
-        &self.tail
-    }
-
-    /// How many segments and history files the log has.
-    pub(crate) fn segment_count(&self) -> usize {
-        self.segments.log.len() + self.segments.history.len()
     }
 
     /// Adds a reader to a segment, which prevents recycling the segment or replacing its file.
@@ -106,11 +82,6 @@ impl Store {
         self.may_recycle |= holder.readers == 0 && holder.live_streams == 0;
     }
 
-    /// The newest segment's last version that no epoch has dropped. A new, empty segment has the same `end`.
-    pub(super) fn end_before(&self) -> Version {
-        self.segments.log.values().next_back().map_or(Version::ZERO, |last| last.end)
-    }
-
     pub(super) fn drop_above(&mut self, version: Version) {
         assert!(
             version >= self.on_disk.1,
@@ -124,24 +95,6 @@ impl Store {
         }
         self.may_recycle = true;
         self.tail.drop_above(version);
-    }
-
-    /// Asserts the invariants of the in-memory index, and each segment's count of live streams.
-    pub(crate) fn check_index(&self) {
-        self.index.check();
-        self.check_history();
-        for (id, segment) in &self.segments.log {
-            let is_listed =
-                |summary: &StreamSummary| summary.last > self.index.trimmed_through(summary.stream);
-            let has_blocks = |stream: &StreamId| {
-                self.index.stream(*stream).is_some_and(|of| of.within(*id).next().is_some())
-            };
-            let live = match segment.segment_index.as_ref().filter(|_| *id <= self.on_disk.0) {
-                Some(segment_index) => segment_index.contents.summaries().filter(is_listed).count(),
-                None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),
-            };
-            assert_eq!(live as u64, segment.live_streams, "{id} counts its live streams");
-        }
     }
 
     /// Assigns the stream's next offsets, and returns the first.
@@ -205,6 +158,55 @@ impl Store {
             self.segment_mut(id).enter_block(stream, is_first);
         }
         Ok(())
+    }
+
+    /// How many segments and history files the log has.
+    pub(crate) fn segment_count(&self) -> usize {
+        self.segments.log.len() + self.segments.history.len()
+    }
+
+    /// The newest segment's last version that no epoch has dropped. A new, empty segment has the same `end`.
+    pub(super) fn end_before(&self) -> Version {
+        self.segments.log.values().next_back().map_or(Version::ZERO, |last| last.end)
+    }
+
+    pub(super) const fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(super) const fn segments(&self) -> &SegmentMap {
+        &self.segments
+    }
+
+    pub(super) const fn index(&self) -> &Index {
+        &self.index
+    }
+
+    /// The last segment that is indexed on disk.
+    pub(super) const fn last_on_disk(&self) -> SegmentId {
+        self.on_disk.0
+    }
+
+    pub(super) const fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// Asserts the invariants of the in-memory index, and each segment's count of live streams.
+    pub(crate) fn check_index(&self) {
+        self.index.check();
+        self.check_history();
+        for (id, segment) in &self.segments.log {
+            let is_listed =
+                |summary: &StreamSummary| summary.last > self.index.trimmed_through(summary.stream);
+            let has_blocks = |stream: &StreamId| {
+                self.index.stream(*stream).is_some_and(|of| of.within(*id).next().is_some())
+            };
+            let live = match segment.segment_index.as_ref().filter(|_| *id <= self.on_disk.0) {
+                Some(segment_index) => segment_index.contents.summaries().filter(is_listed).count(),
+                None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),
+            };
+            assert_eq!(live as u64, segment.live_streams, "{id} counts its live streams");
+        }
     }
 
     pub(super) fn check(&self) {

@@ -165,37 +165,6 @@ impl Ids {
         }
     }
 
-    /// Sends the result. An application's id is reported as unused only if no unexpired id of its scope was
-    /// evicted or unreadable, because that id might have been the requested one.
-    fn tell_found(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &Log,
-        epochs: &Epochs,
-        to: Endpoint,
-        FindId { request, id, .. }: FindId,
-        found: Option<FoundId>,
-        through: Version,
-    ) {
-        let scope = self.scope_of(to, id);
-        let expired = self.trimmed_through.max(log.store().trimmed_through(StreamId::IDS));
-        let (unread, evicted) = (self.forgotten_through, self.known.evicted_through(scope));
-        if found.is_none() && scope.is_application && evicted > expired {
-            let detail = format!(
-                "this principal's idempotency ids through {evicted} were evicted, so a repeat cannot be \
-                 ruled out; application_ids_max is {}",
-                cx.knobs.application_ids_max
-            );
-            return epochs.refuse(cx, to, request, Code::LimitExceeded, detail);
-        }
-        if found.is_none() && scope.is_application && unread > expired {
-            let detail = format!("idempotency ids through {unread} could not be read");
-            return epochs.refuse(cx, to, request, Code::Corrupt, detail);
-        }
-        let forgotten_through = expired.max(unread).max(evicted);
-        cx.send(to, epochs.current(), IdFound { request, found, through, forgotten_through });
-    }
-
     pub(super) fn check(&self) {
         self.known.check();
         self.reload.check();
@@ -262,12 +231,12 @@ impl LogServer {
         }
         // A recovery may still replace the versions above `through`.
         let Some(version) = self.ids.find(from, find.id, through) else {
-            return self.ids.tell_found(cx, &self.log, &self.epochs, from, find, None, through);
+            return self.tell_found(cx, from, find, None, through);
         };
         let block = match self.log.store().block(StreamId::IDS, version) {
             Ok(Some(block)) => block,
             Ok(None) => {
-                return self.ids.tell_found(cx, &self.log, &self.epochs, from, find, None, through);
+                return self.tell_found(cx, from, find, None, through);
             }
             Err(missing) => {
                 return self.suspend_request(cx, missing, (from, self.epochs.current()), find);
@@ -316,13 +285,40 @@ impl LogServer {
             return self.answer_find(cx, from, find, through.min(self.log.served_limit()));
         }
         match found_in(&self.log, find.id, &block, &body) {
-            Ok(found) => {
-                self.ids.tell_found(cx, &self.log, &self.epochs, from, find, found, through)
-            }
+            Ok(found) => self.tell_found(cx, from, find, found, through),
             Err(missing) => {
                 self.lookups.seek(cx, &mut self.log, missing, Then::Tell { asked, body })
             }
         }
+    }
+
+    /// Sends the result. An application's id is reported as unused only if no unexpired id of its scope was
+    /// evicted or unreadable, because that id might have been the requested one.
+    fn tell_found(
+        &mut self,
+        cx: &mut Cx<'_>,
+        to: Endpoint,
+        FindId { request, id, .. }: FindId,
+        found: Option<FoundId>,
+        through: Version,
+    ) {
+        let scope = self.ids.scope_of(to, id);
+        let expired = self.ids.trimmed_through.max(self.log.store().trimmed_through(StreamId::IDS));
+        let (unread, evicted) = (self.ids.forgotten_through, self.ids.known.evicted_through(scope));
+        if found.is_none() && scope.is_application && evicted > expired {
+            let detail = format!(
+                "this principal's idempotency ids through {evicted} were evicted, so a repeat cannot be \
+                 ruled out; application_ids_max is {}",
+                cx.knobs.application_ids_max
+            );
+            return self.epochs.refuse(cx, to, request, Code::LimitExceeded, detail);
+        }
+        if found.is_none() && scope.is_application && unread > expired {
+            let detail = format!("idempotency ids through {unread} could not be read");
+            return self.epochs.refuse(cx, to, request, Code::Corrupt, detail);
+        }
+        let forgotten_through = expired.max(unread).max(evicted);
+        cx.send(to, self.epochs.current(), IdFound { request, found, through, forgotten_through });
     }
 
     /// Forgets the expired ids and trims their stream, so that their segments can be recycled.
