@@ -16,7 +16,8 @@
 //! and the first starts at the trim's first offset. `next_offset` also counts the records that are accepted
 //! but have no location on disk yet.
 //!
-//! A stream that has moved here is in two indexes, and its real trim is in the other one: see `history`.
+//! A stream that has moved here is in two indexes, and its real trim is in the other one: see
+//! `store::history`.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};

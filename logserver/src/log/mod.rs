@@ -428,7 +428,7 @@ impl Log {
         }
     }
 
-    /// The index of the log alone. It takes a log start for a trim: see `history`.
+    /// The index of the log alone. It takes a log start for a trim: see `store::history`.
     pub(crate) const fn index(&self) -> &Index {
         self.store.index()
     }

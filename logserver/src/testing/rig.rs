@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::disk::File;
-use common::message::{Durable, EpochPlan, Pull, Pulled, Push, PushBlock, Recruit, Serve};
+use common::message::*;
 use common::record::{Record, Section};
 use common::{
     Cx, Endpoint, Epoch, Event, Filter, Halt, Incarnation, Knobs, Mark, Message, NodeId, Note,
@@ -14,8 +14,6 @@ use common::{
 use super::MemoryDisk;
 use crate::LogServer;
 use crate::timer::LogTimer;
-
-use common::message::*;
 
 pub(crate) const NODE: NodeId = NodeId(1);
 /// The distance from the recovery version to an epoch's first version, large enough for any plan.

@@ -33,7 +33,7 @@ impl Leader {
             Refusal::new(code, detail)
         } else {
             match self.cluster.reconfigured(cx, membership, &wanted) {
-                // `state` comes from the register, so this configuration is already durable.
+                // The membership is from the register, so this configuration is already durable.
                 Ok(new) if new == *membership.seats.configuration() => {
                     self.healing.defer_to_operator(cx, &self.liveness, &wanted);
                     return cx.send(from, epoch, MemberChanged { request });

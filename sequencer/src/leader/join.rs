@@ -30,7 +30,7 @@ impl Leader {
         let Join { request, card } = asked;
         let refusal = match self.judge_card(cx, &card) {
             Judgement::Decided => {
-                // `state` comes from the register, so the join is already durable.
+                // The membership is from the register, so the join is already durable.
                 let joined = self.cluster.membership().joined.of_disk(card.disk);
                 let node = joined.expect("what is decided is in the register").node;
                 return cx.send(from, epoch, Joined { request, node });

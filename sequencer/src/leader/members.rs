@@ -63,7 +63,7 @@ impl Leader {
         let ChangeMember { request, node, change } = asked;
         let refusal = match self.judge(node, change) {
             Judgement::Decided => {
-                // `state` comes from the register, so the change is already durable.
+                // The membership is from the register, so the change is already durable.
                 return cx.send(from, epoch, MemberChanged { request });
             }
             Judgement::No(code, detail) => Refusal::new(code, detail),

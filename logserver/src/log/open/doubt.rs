@@ -66,41 +66,33 @@ impl InDoubt {
 }
 
 impl Opening {
-    fn write_again(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &mut Log,
-        file: File,
-        offset: u64,
-        bytes: Bytes,
-        op: OpenOp,
-    ) {
-        let durable = matches!(op, OpenOp::Barrier);
-        let data = Payload::from(bytes);
-        self.ask(cx, log, op, DiskOp::Write { file, offset, data, durable });
+    pub(super) fn sync_what_was_found(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
+        self.sync_witness(cx, log);
+        if let Some(slot) = log.meta.newest_slot() {
+            let found = self.meta_slots[usize::from(slot)].clone();
+            self.write_again(cx, log, File::Meta(slot), 0, found, OpenOp::Barrier);
+        }
+        if let Some((id, segment)) = log.store.segments().log.last_key_value() {
+            let (id, end) = (*id, padded(segment.frames_end));
+            let is_unsealed = segment.seal == Seal::Unsealed;
+            let header = segment.header(log.store.node(), id).encode();
+            match self.in_doubt.begin().filter(|_| is_unsealed) {
+                // The header was written with the segment's first flush, so it is in doubt too.
+                Some(begin) if begin <= SEGMENT_HEADER_BYTES => {
+                    let op = OpenOp::WriteAgain { id, next: begin, end };
+                    self.write_again(cx, log, log.store.segments()[&id].file(id), 0, header, op);
+                }
+                Some(begin) => self.read_again(cx, log, id, begin, end),
+                None => self.barrier(cx, log, id),
+            }
+        }
+        self.after_barriers(cx, log);
     }
 
-    fn barrier(&mut self, cx: &mut Cx<'_>, log: &mut Log, id: SegmentId) {
-        self.write_again(
-            cx,
-            log,
-            log.store.segments()[&id].file(id),
-            0,
-            Bytes::new(),
-            OpenOp::Barrier,
-        );
-    }
-
-    /// After a piece is written, reads the next one, or issues the barrier if none is left.
-    pub(super) fn after_again(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &mut Log,
-        id: SegmentId,
-        next: u64,
-        end: u64,
-    ) {
-        if next < end { self.read_again(cx, log, id, next, end) } else { self.barrier(cx, log, id) }
+    fn read_again(&mut self, cx: &mut Cx<'_>, log: &mut Log, id: SegmentId, offset: u64, end: u64) {
+        assert!(offset < end, "{id} is in doubt from {offset} to {end}");
+        let bytes = cx.knobs.read_bytes.min(end - offset);
+        self.read_page(cx, log, OpenOp::ReadAgain { id, offset, end }, id, offset, bytes);
     }
 
     /// Writes back a piece of the frames in doubt that has just been read.
@@ -126,32 +118,40 @@ impl Opening {
         );
     }
 
-    fn read_again(&mut self, cx: &mut Cx<'_>, log: &mut Log, id: SegmentId, offset: u64, end: u64) {
-        assert!(offset < end, "{id} is in doubt from {offset} to {end}");
-        let bytes = cx.knobs.read_bytes.min(end - offset);
-        self.read_page(cx, log, OpenOp::ReadAgain { id, offset, end }, id, offset, bytes);
+    /// After a piece is written, reads the next one, or issues the barrier if none is left.
+    pub(super) fn after_again(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        id: SegmentId,
+        next: u64,
+        end: u64,
+    ) {
+        if next < end { self.read_again(cx, log, id, next, end) } else { self.barrier(cx, log, id) }
     }
 
-    pub(super) fn sync_what_was_found(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
-        self.sync_witness(cx, log);
-        if let Some(slot) = log.meta.newest_slot() {
-            let found = self.meta_slots[usize::from(slot)].clone();
-            self.write_again(cx, log, File::Meta(slot), 0, found, OpenOp::Barrier);
-        }
-        if let Some((id, segment)) = log.store.segments().log.last_key_value() {
-            let (id, end) = (*id, padded(segment.frames_end));
-            let is_unsealed = segment.seal == Seal::Unsealed;
-            let header = segment.header(log.store.node(), id).encode();
-            match self.in_doubt.begin().filter(|_| is_unsealed) {
-                // The header was written with the segment's first flush, so it is in doubt too.
-                Some(begin) if begin <= SEGMENT_HEADER_BYTES => {
-                    let op = OpenOp::WriteAgain { id, next: begin, end };
-                    self.write_again(cx, log, log.store.segments()[&id].file(id), 0, header, op);
-                }
-                Some(begin) => self.read_again(cx, log, id, begin, end),
-                None => self.barrier(cx, log, id),
-            }
-        }
-        self.after_barriers(cx, log);
+    fn barrier(&mut self, cx: &mut Cx<'_>, log: &mut Log, id: SegmentId) {
+        self.write_again(
+            cx,
+            log,
+            log.store.segments()[&id].file(id),
+            0,
+            Bytes::new(),
+            OpenOp::Barrier,
+        );
+    }
+
+    fn write_again(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        file: File,
+        offset: u64,
+        bytes: Bytes,
+        op: OpenOp,
+    ) {
+        let durable = matches!(op, OpenOp::Barrier);
+        let data = Payload::from(bytes);
+        self.ask(cx, log, op, DiskOp::Write { file, offset, data, durable });
     }
 }

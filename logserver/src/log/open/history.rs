@@ -26,126 +26,6 @@ pub(super) struct Scanned {
 }
 
 impl Opening {
-    /// Abandons the series of an inbound move. Any other series is needed.
-    fn lose_history(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &mut Log,
-        series: Series,
-        detail: String,
-    ) -> Judged<()> {
-        if !log.meta.is_inbound(series) {
-            return Err(Damage { reason: "corrupt_log", detail });
-        }
-        cx.note(Note::Warning { code: "move_restarted", detail });
-        log.end_inbound();
-        log.meta.history.streams.retain(|_, of| of.series != series);
-        log.meta.history.files.retain(|id, _| Series::of(*id) != series);
-        log.store.drop_files_of(series);
-        Ok(())
-    }
-
-    /// Indexes all series, and checks that each stream's history ends where its log starts.
-    fn index_history(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
-        let list = &log.meta.history;
-        let streams = list.streams.values().map(|of| of.series);
-        let files = list.files.keys().map(|id| Series::of(*id));
-        let all = BTreeSet::from_iter(streams.chain(files).chain(list.inbound.map(|of| of.series)));
-        for series in all {
-            log.store.reserve_history_id(*series.ids().start());
-            if let Err((id, hole)) = log.store.index_series(&log.meta, series) {
-                let NotDense { stream, expected, found, .. } = hole;
-                let detail =
-                    format!("records {expected} to {found} of {stream} are missing in {id}");
-                self.lose_history(cx, log, series, detail)?;
-            }
-        }
-        log.inbound.restart_at(log.meta.inbound().map_or(Version::ZERO, |of| of.through));
-        for (stream, in_log) in log.store.index().streams() {
-            let end = log.store.history_of(stream).map(|history| history.next_offset());
-            if let Some(end) = end.filter(|end| *end != in_log.first_offset()) {
-                let start = in_log.first_offset();
-                return corrupt(format!("records {end} to {start} of {stream} are missing"));
-            }
-        }
-        Ok(())
-    }
-
-    fn add_history_file(
-        &mut self,
-        log: &mut Log,
-        id: SegmentId,
-        frames_end: u64,
-        last: Tip,
-        index: SegmentIndex,
-    ) {
-        let Found { file_bytes, edition, .. } = self.found[&id];
-        let file = Segment::of_history(file_bytes, frames_end, last, Some(index));
-        log.store.add_segment(id, Segment { edition, ..file });
-    }
-
-    /// Keeps the index of a scanned file in memory. `index_history` finds missing frames.
-    pub(super) fn finish_history_scan(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &mut Log,
-        id: SegmentId,
-    ) -> Judged<()> {
-        let Scanned { mut entries, last, frames_end } = core::mem::take(&mut self.scanned_history);
-        let streams = &log.meta.history.streams;
-        entries.retain(|entry| {
-            let history = streams.get(&entry.stream);
-            history.is_some_and(|of| of.series == Series::of(id) && entry.version > of.trim.through)
-        });
-        entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
-        let Ok(contents) = Contents::of(&entries) else {
-            return corrupt(format!("history file {id} has lost its footer and some frames"));
-        };
-        cx.mark(Mark::HistoryFileScanned);
-        let index_pages =
-            Some(encode_index_pages(contents.page_owner(log.store.node(), id), &entries));
-        // No time index is loaded from behind the file's last page.
-        let index_pages_at = self.found[&id].file_bytes - PAGE_BYTES;
-        let last = Tip { hash: log.meta.history.files[&id], ..last };
-        let segment_index = SegmentIndex { contents, index_pages_at, index_pages };
-        self.add_history_file(log, id, frames_end, last, segment_index);
-        self.next_history_file(cx, log)
-    }
-
-    pub(super) fn take_history_frame(&mut self, frame: &ScannedFrame) {
-        let (scanned, header) = (&mut self.scanned_history, &frame.header);
-        let entries = frame.entries.iter().enumerate();
-        scanned.entries.extend(entries.map(|(place, entry)| frame.page_entry(place, entry)));
-        scanned.last = Tip {
-            sequence: header.sequence,
-            version: header.version,
-            commit_time: header.commit_time.max(scanned.last.commit_time),
-            ..Tip::default()
-        };
-        scanned.frames_end = frame.end();
-    }
-
-    fn scan_history_file(
-        &mut self,
-        cx: &mut Cx<'_>,
-        log: &mut Log,
-        id: SegmentId,
-        bytes: u64,
-    ) -> Judged<()> {
-        self.scan = Some(Scan::new(Scanner::of_heads(ScanStart {
-            node: log.store.node(),
-            segment: id,
-            segment_bytes: bytes,
-            sequence: Sequence(1),
-            previous_hash: 0,
-            epoch: Epoch::ZERO,
-            previous_version: Version::ZERO,
-            durable_at_least: Sequence::ZERO,
-            has_gaps: true,
-        })));
-        self.read_chunks(cx, log, id)
-    }
-
     /// Restores the listed files from their footers until one has to be scanned, or all are done.
     pub(super) fn next_history_file(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
         // The segments do not depend on the history, but a rebuild cannot copy the history alone.
@@ -184,5 +64,125 @@ impl Opening {
                 }
             }
         }
+    }
+
+    fn scan_history_file(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        id: SegmentId,
+        bytes: u64,
+    ) -> Judged<()> {
+        self.scan = Some(Scan::new(Scanner::of_heads(ScanStart {
+            node: log.store.node(),
+            segment: id,
+            segment_bytes: bytes,
+            sequence: Sequence(1),
+            previous_hash: 0,
+            epoch: Epoch::ZERO,
+            previous_version: Version::ZERO,
+            durable_at_least: Sequence::ZERO,
+            has_gaps: true,
+        })));
+        self.read_chunks(cx, log, id)
+    }
+
+    pub(super) fn take_history_frame(&mut self, frame: &ScannedFrame) {
+        let (scanned, header) = (&mut self.scanned_history, &frame.header);
+        let entries = frame.entries.iter().enumerate();
+        scanned.entries.extend(entries.map(|(place, entry)| frame.page_entry(place, entry)));
+        scanned.last = Tip {
+            sequence: header.sequence,
+            version: header.version,
+            commit_time: header.commit_time.max(scanned.last.commit_time),
+            ..Tip::default()
+        };
+        scanned.frames_end = frame.end();
+    }
+
+    /// Keeps the index of a scanned file in memory. `index_history` finds missing frames.
+    pub(super) fn finish_history_scan(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        id: SegmentId,
+    ) -> Judged<()> {
+        let Scanned { mut entries, last, frames_end } = core::mem::take(&mut self.scanned_history);
+        let streams = &log.meta.history.streams;
+        entries.retain(|entry| {
+            let history = streams.get(&entry.stream);
+            history.is_some_and(|of| of.series == Series::of(id) && entry.version > of.trim.through)
+        });
+        entries.sort_unstable_by_key(|entry| (entry.stream, entry.version));
+        let Ok(contents) = Contents::of(&entries) else {
+            return corrupt(format!("history file {id} has lost its footer and some frames"));
+        };
+        cx.mark(Mark::HistoryFileScanned);
+        let index_pages =
+            Some(encode_index_pages(contents.page_owner(log.store.node(), id), &entries));
+        // No time index is loaded from behind the file's last page.
+        let index_pages_at = self.found[&id].file_bytes - PAGE_BYTES;
+        let last = Tip { hash: log.meta.history.files[&id], ..last };
+        let segment_index = SegmentIndex { contents, index_pages_at, index_pages };
+        self.add_history_file(log, id, frames_end, last, segment_index);
+        self.next_history_file(cx, log)
+    }
+
+    fn add_history_file(
+        &mut self,
+        log: &mut Log,
+        id: SegmentId,
+        frames_end: u64,
+        last: Tip,
+        index: SegmentIndex,
+    ) {
+        let Found { file_bytes, edition, .. } = self.found[&id];
+        let file = Segment::of_history(file_bytes, frames_end, last, Some(index));
+        log.store.add_segment(id, Segment { edition, ..file });
+    }
+
+    /// Indexes all series, and checks that each stream's history ends where its log starts.
+    fn index_history(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        let list = &log.meta.history;
+        let streams = list.streams.values().map(|of| of.series);
+        let files = list.files.keys().map(|id| Series::of(*id));
+        let all = BTreeSet::from_iter(streams.chain(files).chain(list.inbound.map(|of| of.series)));
+        for series in all {
+            log.store.reserve_history_id(*series.ids().start());
+            if let Err((id, hole)) = log.store.index_series(&log.meta, series) {
+                let NotDense { stream, expected, found, .. } = hole;
+                let detail =
+                    format!("records {expected} to {found} of {stream} are missing in {id}");
+                self.lose_history(cx, log, series, detail)?;
+            }
+        }
+        log.inbound.restart_at(log.meta.inbound().map_or(Version::ZERO, |of| of.through));
+        for (stream, in_log) in log.store.index().streams() {
+            let end = log.store.history_of(stream).map(|history| history.next_offset());
+            if let Some(end) = end.filter(|end| *end != in_log.first_offset()) {
+                let start = in_log.first_offset();
+                return corrupt(format!("records {end} to {start} of {stream} are missing"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Abandons the series of an inbound move. Any other series is needed.
+    fn lose_history(
+        &mut self,
+        cx: &mut Cx<'_>,
+        log: &mut Log,
+        series: Series,
+        detail: String,
+    ) -> Judged<()> {
+        if !log.meta.is_inbound(series) {
+            return Err(Damage { reason: "corrupt_log", detail });
+        }
+        cx.note(Note::Warning { code: "move_restarted", detail });
+        log.end_inbound();
+        log.meta.history.streams.retain(|_, of| of.series != series);
+        log.meta.history.files.retain(|id, _| Series::of(*id) != series);
+        log.store.drop_files_of(series);
+        Ok(())
     }
 }

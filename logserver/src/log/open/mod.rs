@@ -264,142 +264,22 @@ impl Log {
 }
 
 impl Opening {
-    /// Seals the committed segments that lack a footer, and writes the next meta generation. That write also
-    /// clears the mark of a clean shutdown, because the log may change from now on.
-    fn after_barriers(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
-        if self.in_flight > 0 {
-            return;
-        }
-        log.seal_closed(cx, SegmentId::ZERO);
-        log.meta.mark_unclean();
-        let ticket = log.meta.touch(true);
-        self.ticket = Some(ticket);
-        log.meta.write(cx, &mut log.io);
+    fn ask(&mut self, cx: &mut Cx<'_>, log: &mut Log, op: OpenOp, request: DiskOp) {
+        self.in_flight += 1;
+        log.io.request(cx, Lane::Background, Purpose::Open(op), request);
     }
 
-    fn after_creating(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
-        if self.in_flight == 0 {
-            self.sync_what_was_found(cx, log);
-        }
-    }
-
-    fn create_missing_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
-        // These files grow by writes, so that an existing log opens at its quota.
-        let bytes = if log.store.segments().log.is_empty() { PAGE_BYTES } else { 0 };
-        for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
-            if !self.files.contains_key(&file) {
-                self.ask(cx, log, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
-            }
-        }
-        self.after_creating(cx, log);
-        Ok(())
-    }
-
-    fn after_segments(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
-        if let Some(last) = log.meta.clean_shutdown()
-            && last != log.appender.tip().sequence
-        {
-            let found = log.appender.tip().sequence;
-            return corrupt(format!("the log was closed in order at {last} and ends at {found}"));
-        }
-        log.appender.finish_restoring(&log.meta);
-        if log.appender.known_committed() > log.appender.last() {
-            let (committed, last) = (log.appender.known_committed(), log.appender.last());
-            return corrupt(format!("{committed} was committed and the log ends at {last}"));
-        }
-        self.judge_end(log)?;
-        self.next_history_file(cx, log)
-    }
-
-    fn after_meta_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
-        if self.in_flight > 0 {
-            return Ok(());
-        }
-        let slots = self.meta_slots.clone();
-        for (slot, bytes) in (0..).zip(&slots) {
-            if let Err(MetaError::Flaw(Flaw::Format { found })) = Meta::decode(bytes) {
-                return unknown_format(File::Meta(slot), found);
-            }
-        }
-        let has_segments = !self.found.is_empty();
-        let has_files = (0..2).any(|slot| self.files.contains_key(&File::Meta(slot)));
-        self.meta_flaw = match choose(&slots[0], &slots[1]) {
-            MetaChoice::Found { meta, .. } if meta.node != log.store.node() => {
-                let detail =
-                    format!("the directory is {}'s, this is {}", meta.node, log.store.node());
-                return Err(Damage { reason: "foreign_log", detail });
-            }
-            MetaChoice::Found { meta, .. } => {
-                let (manifest, history) = extensions_of(&meta, [&slots[0], &slots[1]]);
-                self.has_manifest = manifest.is_some();
-                log.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
-                None
-            }
-            MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,
-            MetaChoice::Fresh if has_files => {
-                Some("there are segments but the meta files are empty".to_owned())
-            }
-            MetaChoice::Fresh => Some("there are segments but no meta files".to_owned()),
-            MetaChoice::FirstTorn { flaw } => {
-                Some(format!("there are segments but the only meta slot is damaged: {flaw}"))
-            }
-            MetaChoice::Corrupt { flaws: [zero, one] } => {
-                Some(format!("both meta slots are damaged: {zero}; {one}"))
-            }
-        };
-        log.store.restore_trims(&log.meta);
-        self.edges = self.found.keys().copied().collect();
-        self.read_edges(cx, log)
-    }
-
-    /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
-    /// compacted files exist, either will do, because each has all live blocks.
-    fn find_segment(&mut self, log: &mut Log, id: SegmentId, edition: Edition, file_bytes: u64) {
-        if id.is_history() {
-            log.store.reserve_history_id(id);
-        } else {
-            log.files.found_id(id);
-        }
-        let found = Found { file_bytes, edition, ..Found::default() };
-        if let Some(old) = self.found.insert(id, found) {
-            self.superseded.push(old.file(id));
-        }
-    }
-
-    fn take_listing(
+    fn read_page(
         &mut self,
         cx: &mut Cx<'_>,
         log: &mut Log,
-        files: &[(File, u64)],
-    ) -> Judged<()> {
-        for (file, bytes) in files {
-            match *file {
-                File::Meta(slot) if slot < 2 => {
-                    let op =
-                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
-                    self.ask(cx, log, OpenOp::ReadMeta(slot), op);
-                }
-                File::WITNESS => {
-                    for page in 0..2 {
-                        let op = DiskOp::Read {
-                            file: *file,
-                            offset: page * PAGE_BYTES,
-                            bytes: PAGE_BYTES,
-                        };
-                        self.ask(cx, log, OpenOp::ReadWitness { page }, op);
-                    }
-                }
-                File::Meta(_) => {}
-                File::Spare(number) => {
-                    log.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
-                }
-                File::Segment(id) => self.find_segment(log, id, Edition::FIRST, *bytes),
-                File::Condensed(id) => self.find_segment(log, id, Edition::COMPACTED, *bytes),
-                File::Recondensed(id) => self.find_segment(log, id, Edition::RECOMPACTED, *bytes),
-            }
-        }
-        self.files = files.iter().copied().collect();
-        self.after_meta_files(cx, log)
+        op: OpenOp,
+        id: SegmentId,
+        offset: u64,
+        bytes: u64,
+    ) {
+        let file = self.found[&id].file(id);
+        self.ask(cx, log, op, DiskOp::Read { file, offset, bytes });
     }
 
     fn take_answer(
@@ -460,21 +340,141 @@ impl Opening {
         }
     }
 
-    fn read_page(
+    fn take_listing(
         &mut self,
         cx: &mut Cx<'_>,
         log: &mut Log,
-        op: OpenOp,
-        id: SegmentId,
-        offset: u64,
-        bytes: u64,
-    ) {
-        let file = self.found[&id].file(id);
-        self.ask(cx, log, op, DiskOp::Read { file, offset, bytes });
+        files: &[(File, u64)],
+    ) -> Judged<()> {
+        for (file, bytes) in files {
+            match *file {
+                File::Meta(slot) if slot < 2 => {
+                    let op =
+                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
+                    self.ask(cx, log, OpenOp::ReadMeta(slot), op);
+                }
+                File::WITNESS => {
+                    for page in 0..2 {
+                        let op = DiskOp::Read {
+                            file: *file,
+                            offset: page * PAGE_BYTES,
+                            bytes: PAGE_BYTES,
+                        };
+                        self.ask(cx, log, OpenOp::ReadWitness { page }, op);
+                    }
+                }
+                File::Meta(_) => {}
+                File::Spare(number) => {
+                    log.files.found_spare(number, *bytes == cx.knobs.segment_bytes)
+                }
+                File::Segment(id) => self.find_segment(log, id, Edition::FIRST, *bytes),
+                File::Condensed(id) => self.find_segment(log, id, Edition::COMPACTED, *bytes),
+                File::Recondensed(id) => self.find_segment(log, id, Edition::RECOMPACTED, *bytes),
+            }
+        }
+        self.files = files.iter().copied().collect();
+        self.after_meta_files(cx, log)
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>, log: &mut Log, op: OpenOp, request: DiskOp) {
-        self.in_flight += 1;
-        log.io.request(cx, Lane::Background, Purpose::Open(op), request);
+    /// Records a segment file. Compacted files are listed after the originals, and supersede them. If both
+    /// compacted files exist, either will do, because each has all live blocks.
+    fn find_segment(&mut self, log: &mut Log, id: SegmentId, edition: Edition, file_bytes: u64) {
+        if id.is_history() {
+            log.store.reserve_history_id(id);
+        } else {
+            log.files.found_id(id);
+        }
+        let found = Found { file_bytes, edition, ..Found::default() };
+        if let Some(old) = self.found.insert(id, found) {
+            self.superseded.push(old.file(id));
+        }
+    }
+
+    fn after_meta_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        if self.in_flight > 0 {
+            return Ok(());
+        }
+        let slots = self.meta_slots.clone();
+        for (slot, bytes) in (0..).zip(&slots) {
+            if let Err(MetaError::Flaw(Flaw::Format { found })) = Meta::decode(bytes) {
+                return unknown_format(File::Meta(slot), found);
+            }
+        }
+        let has_segments = !self.found.is_empty();
+        let has_files = (0..2).any(|slot| self.files.contains_key(&File::Meta(slot)));
+        self.meta_flaw = match choose(&slots[0], &slots[1]) {
+            MetaChoice::Found { meta, .. } if meta.node != log.store.node() => {
+                let detail =
+                    format!("the directory is {}'s, this is {}", meta.node, log.store.node());
+                return Err(Damage { reason: "foreign_log", detail });
+            }
+            MetaChoice::Found { meta, .. } => {
+                let (manifest, history) = extensions_of(&meta, [&slots[0], &slots[1]]);
+                self.has_manifest = manifest.is_some();
+                log.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
+                None
+            }
+            MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,
+            MetaChoice::Fresh if has_files => {
+                Some("there are segments but the meta files are empty".to_owned())
+            }
+            MetaChoice::Fresh => Some("there are segments but no meta files".to_owned()),
+            MetaChoice::FirstTorn { flaw } => {
+                Some(format!("there are segments but the only meta slot is damaged: {flaw}"))
+            }
+            MetaChoice::Corrupt { flaws: [zero, one] } => {
+                Some(format!("both meta slots are damaged: {zero}; {one}"))
+            }
+        };
+        log.store.restore_trims(&log.meta);
+        self.edges = self.found.keys().copied().collect();
+        self.read_edges(cx, log)
+    }
+
+    fn after_segments(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        if let Some(last) = log.meta.clean_shutdown()
+            && last != log.appender.tip().sequence
+        {
+            let found = log.appender.tip().sequence;
+            return corrupt(format!("the log was closed in order at {last} and ends at {found}"));
+        }
+        log.appender.finish_restoring(&log.meta);
+        if log.appender.known_committed() > log.appender.last() {
+            let (committed, last) = (log.appender.known_committed(), log.appender.last());
+            return corrupt(format!("{committed} was committed and the log ends at {last}"));
+        }
+        self.judge_end(log)?;
+        self.next_history_file(cx, log)
+    }
+
+    fn create_missing_files(&mut self, cx: &mut Cx<'_>, log: &mut Log) -> Judged<()> {
+        // These files grow by writes, so that an existing log opens at its quota.
+        let bytes = if log.store.segments().log.is_empty() { PAGE_BYTES } else { 0 };
+        for (file, bytes) in [(File::Meta(0), bytes), (File::Meta(1), bytes), (File::WITNESS, 0)] {
+            if !self.files.contains_key(&file) {
+                self.ask(cx, log, OpenOp::CreateMeta, DiskOp::Create { file, bytes });
+            }
+        }
+        self.after_creating(cx, log);
+        Ok(())
+    }
+
+    fn after_creating(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
+        if self.in_flight == 0 {
+            self.sync_what_was_found(cx, log);
+        }
+    }
+
+    /// Seals the committed segments that lack a footer, and writes the next meta generation. That write also
+    /// clears the mark of a clean shutdown, because the log may change from now on.
+    fn after_barriers(&mut self, cx: &mut Cx<'_>, log: &mut Log) {
+        if self.in_flight > 0 {
+            return;
+        }
+        log.seal_closed(cx, SegmentId::ZERO);
+        log.meta.mark_unclean();
+        let ticket = log.meta.touch(true);
+        self.ticket = Some(ticket);
+        log.meta.write(cx, &mut log.io);
     }
 }

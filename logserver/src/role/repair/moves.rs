@@ -288,13 +288,16 @@ impl Moves {
 }
 
 impl Copying {
-    /// Whether a switch would have little to copy.
-    fn is_near_the_end(&self, cx: &Cx<'_>) -> bool {
-        let Some(Copier { follower, is_paused: false, near_at: Some(at) }) = self.copier() else {
-            return false;
-        };
-        let interval = if follower.is_near { ROUND_INTERVAL } else { NEAR_INTERVAL };
-        cx.now.since(*at) < interval + Duration::from_millis(cx.knobs.copy_ms)
+    /// Begins the next round if it is due at once. Otherwise the timer does.
+    pub(in crate::role) fn progress_move(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
+        if log.meta().inbound().is_none() {
+            self.stop_if(|task| matches!(task, Task::Move(_)));
+        }
+        let Some(Copier { follower, .. }) = self.copier() else { return };
+        let is_due = follower.is_live() && !follower.is_near && cx.now >= follower.not_before;
+        if is_due && !follower.is_asking {
+            self.ask_for_history(cx, log, epochs);
+        }
     }
 
     pub(in crate::role) fn ask_for_history(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
@@ -308,16 +311,13 @@ impl Copying {
         self.ask(cx);
     }
 
-    /// Begins the next round if it is due at once. Otherwise the timer does.
-    pub(in crate::role) fn progress_move(&mut self, cx: &mut Cx<'_>, log: &Log, epochs: &Epochs) {
-        if log.meta().inbound().is_none() {
-            self.stop_if(|task| matches!(task, Task::Move(_)));
-        }
-        let Some(Copier { follower, .. }) = self.copier() else { return };
-        let is_due = follower.is_live() && !follower.is_near && cx.now >= follower.not_before;
-        if is_due && !follower.is_asking {
-            self.ask_for_history(cx, log, epochs);
-        }
+    /// Whether a switch would have little to copy.
+    fn is_near_the_end(&self, cx: &Cx<'_>) -> bool {
+        let Some(Copier { follower, is_paused: false, near_at: Some(at) }) = self.copier() else {
+            return false;
+        };
+        let interval = if follower.is_near { ROUND_INTERVAL } else { NEAR_INTERVAL };
+        cx.now.since(*at) < interval + Duration::from_millis(cx.knobs.copy_ms)
     }
 }
 
