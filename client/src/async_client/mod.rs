@@ -24,6 +24,7 @@ mod driver;
 mod links;
 mod live_view;
 mod pull;
+mod released;
 mod retention;
 #[cfg(test)]
 mod tests;

@@ -35,6 +35,8 @@ enum Order {
     Cut,
     /// Takes commits from here on and answers none of them.
     Mute,
+    /// Stores a record that cannot be decoded.
+    AppendMalformed,
 }
 
 /// A node, proxy and log server in one, for one stream.
@@ -82,6 +84,9 @@ fn rig() -> Rig {
                         .values()
                         .for_each(|(connection, _)| connection.close(CloseCode::SHUTDOWN, "cut")),
                     Some(Order::Mute) => server.is_mute = true,
+                    Some(Order::AppendMalformed) => {
+                        server.log.push((server.version().plus(1), Bytes::from_static(&[0xff])));
+                    }
                     None => return drop(endpoint),
                 },
             }
@@ -266,6 +271,22 @@ async fn pulled_lines(client: &Client, count: usize) -> Vec<String> {
         }
     }
     lines
+}
+
+#[tokio::test]
+async fn a_live_view_never_passes_a_malformed_record() {
+    timeout(HANG, async {
+        let rig = rig();
+        rig.orders.send(Order::AppendMalformed).unwrap();
+        let client = rig.client().await;
+        let mut live = client.live_view([STREAM]).await.unwrap();
+        for _ in 0..2 {
+            let later = client.commit(line("later")).await.unwrap().position.version;
+            assert_eq!(live.reach(later).await.unwrap_err().code(), common::Code::Corrupt);
+        }
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
