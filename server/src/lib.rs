@@ -1,7 +1,7 @@
 //! The command line, and the libraries for embedding a node or an ingester.
 //!
-//! `serve` runs a [`host::Host`]. `inspect` and `cluster recover` work on a data directory. The other
-//! commands are clients of a cluster.
+//! `serve` runs a node, as [`host::Host`] does. `inspect` and `cluster recover` work on a data directory. The
+//! other commands are clients of a cluster.
 #![forbid(unsafe_code)]
 
 pub mod cli;

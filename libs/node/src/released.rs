@@ -111,7 +111,7 @@ impl Node {
         self.adapt(s, Input::WaitingForSpace(is_waiting));
     }
 
-    /// Sets the CPU time of the process. The shell calls this before a timer of [`Role::Node`] fires.
+    /// Sets the CPU time of the process. The shell calls this before a timer of the node itself fires.
     pub const fn set_cpu_time(&mut self, cpu_time: Duration) {
         self.stalls.cpu_time = cpu_time;
     }

@@ -23,6 +23,9 @@ use lsm_tree::{
 };
 use tables::{Engine, Entries, Store};
 
+/// The name that released `--log` filters select.
+const LOG_TARGET: &str = "millrace_host::table_store";
+
 /// Of all tables together.
 const BLOCK_CACHE_BYTES: u64 = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
@@ -148,6 +151,7 @@ impl Store for DiskStore {
     fn remove(&self, table: StreamId) {
         if let Err(error) = self.try_remove(table) {
             tracing::warn!(
+                target: LOG_TARGET,
                 code = "table_cache",
                 "cannot remove {}: {error}",
                 self.path(table).display()

@@ -14,7 +14,7 @@ const SERVE_FILTER: &str = "warn,millrace::events=info";
 const MESSAGES: &str = "millrace::messages";
 
 /// Modules that have moved since a release, whose filters keep working.
-const MOVED_TARGETS: [(&str, &str); 12] = [
+const MOVED_TARGETS: [(&str, &str); 10] = [
     ("millrace::host::keeper", "millrace::host::enforcer"),
     ("millrace::member", "millrace_host::member"),
     ("millrace::access", "millrace_host::access"),
@@ -22,8 +22,6 @@ const MOVED_TARGETS: [(&str, &str); 12] = [
     ("millrace::host", "millrace_host::host"),
     ("millrace::http", "millrace_host::http"),
     ("millrace::register", "millrace_host::register"),
-    ("millrace_host::host::identity", "millrace_host::identity"),
-    ("millrace_host::table_store", "table_store"),
     ("millrace_host::host::nodes", "millrace_host::host::shell::nodes"),
     ("client::face", "client::async_client"),
     ("common::quic", "common::transport"),

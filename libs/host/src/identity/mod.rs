@@ -30,6 +30,9 @@ use self::adopted::Adopted;
 use crate::clock::{seed, wall};
 use crate::small_file::{self, Stored};
 
+/// The name that released `--log` filters select.
+const LOG_TARGET: &str = "millrace_host::host::identity";
+
 const FILE: &str = "identity";
 const FORMAT: u64 = 1;
 /// Incarnations stay below this, so that counting on never overflows.
@@ -182,7 +185,7 @@ fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<
             return Err(Refusal::new(Code::Corrupt, detail)).context("corrupt_identity");
         }
     };
-    tracing::warn!(code = "identity_repaired", "{what}: rebuilding it for {node}");
+    tracing::warn!(target: LOG_TARGET, code = "identity_repaired", "{what}: rebuilding it for {node}");
     let incarnation = Incarnation(wall().0 / 1000);
     Ok(Identity { peer: Peer { node, incarnation }, cluster: None })
 }
