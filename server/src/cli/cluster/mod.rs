@@ -64,8 +64,8 @@ pub(crate) struct ReachArgs {
 #[command(after_help = "Examples:\n  \
     millrace node drain 2 --dir ./local\n  \
     millrace node remove 2 --dir ./local --wait 600\n\n\
-    With --wait, success means that the node's streams are fully replicated elsewhere\n\
-    and its directory can be deleted.")]
+    When drain or remove succeeds with --wait, the node's streams are fully replicated\n\
+    elsewhere and its directory can be deleted.")]
 pub(crate) struct MemberArgs {
     /// Node id, such as `2` or `n2`.
     #[arg(value_name = "NODE", value_parser = node_id)]
