@@ -61,7 +61,7 @@ pub use interactive::ReadTransaction;
 pub use merged_pull::MergedPull;
 #[cfg(feature = "face")]
 #[doc(hidden)]
-pub use released::face;
+pub use released::aliases::*;
 pub use session::{Committed, CursorStart, Enforced, NewCursor, PullFrom, Pulled, TrimState};
 pub use slice::Slice;
 pub use transaction::{Repeat, Transaction};

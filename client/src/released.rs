@@ -8,11 +8,14 @@ use common::{
     Cx, Endpoint, Epoch, Event, Incarnation, NodeId, Offset, Peer, Role, StreamId, Version,
 };
 
-#[cfg(feature = "face")]
-pub use crate::async_client as face;
 use crate::handle::{Responder, SessionHandle};
 use crate::session::{CallId, Input, Response, Session};
 use crate::{Committed, Enforced, Error, Pulled, TrimState};
+
+#[cfg(feature = "face")]
+pub(crate) mod aliases {
+    pub use crate::async_client as face;
+}
 
 /// Starts an [`Answer::Status`] that holds a wire frame, one byte a character. No JSON starts with it.
 const FRAME_PREFIX: char = '\0';
