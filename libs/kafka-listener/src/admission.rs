@@ -27,14 +27,17 @@ pub trait Admitted {
     fn produce_pause(&self) -> Duration;
 
     /// Waits for the principal's earlier Produce requests. The result is dropped when this one is charged.
+    #[doc(hidden)]
     fn begin_produce(&self) -> Pin<Box<dyn Future<Output = Box<dyn Any>> + '_>> {
         Box::pin(async { Box::new(()) as Box<dyn Any> })
     }
 
     /// Counts a Produce request against the client's rate, before its records are read.
+    #[doc(hidden)]
     fn charge_produce(&self, _bytes: usize) {}
 
     /// Takes back the charge for a request that was discarded.
+    #[doc(hidden)]
     fn refund_produce(&self, _bytes: usize) {}
 
     /// How long the client's next Fetch must wait.
