@@ -32,6 +32,7 @@ pub struct TableCompactor {
     pub tombstone_retention: Duration,
     /// A table is also compacted once a record has been outside its snapshot for this long, so that replaced
     /// values leave a quiet one. A table of N times 16 MiB waits N times as long, up to 24. Default: none.
+    #[doc(hidden)]
     pub lag_max: Option<Duration>,
     tables: BTreeMap<StreamId, Progress>,
 }
