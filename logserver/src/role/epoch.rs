@@ -535,7 +535,7 @@ impl Epochs {
         assert!(epoch >= self.locked, "{epoch} is older than {}", self.locked);
         // From here on, older epochs get no push accepted or announced, even if the lock is never persisted.
         self.locked = epoch;
-        copying.stop_if(|task| matches!(task, Task::Rebuild(_)));
+        copying.stop_if(Task::is_dry_run);
         self.end_generation();
         match &mut self.takeover {
             Some(running) if running.epoch == epoch && running.aim == aim => {

@@ -175,6 +175,7 @@ impl LogServer {
                 Task::Idle => {}
                 Task::CatchUp(_) => self.handle_copies_timer(cx),
                 Task::Rebuild(_) => self.copying.progress_rebuild(cx),
+                Task::SuffixCheck(_) => self.copying.ask(cx),
                 Task::Move(_) => self.copying.ask_for_history(cx, &self.log, &self.epochs),
             },
             LogTimer::Repairs => self.handle_repairs_timer(cx),
@@ -323,6 +324,7 @@ impl LogServer {
             Task::Idle => {}
             Task::CatchUp(_) => self.handle_copied(cx, from, epoch, copied),
             Task::Rebuild(_) => self.handle_dry_copy(cx, from, epoch, copied.copied),
+            Task::SuffixCheck(_) => self.copying.handle_suffix_copied(cx, from, epoch, copied),
             Task::Move(_) => self.handle_history_copied(cx, from, epoch, copied),
         }
     }

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! # Invariants
-//! - I11: a server requests and serves only blocks that it knows to be committed.
+//! - I11: a server requests and serves only blocks of versions that it knows to be committed.
 //! - A fetched body is accepted only if it matches the index: stream, version, offsets, length and checksum.
 //! - A corrupt block is forgotten once it is trimmed, because it will never be read again.
 //!
@@ -55,7 +55,8 @@ type Place = (StreamId, Version);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::role) enum Finder {
     Pull,
-    Copy,
+    /// For this log server.
+    Copy(Endpoint),
     Fetch,
     Scrub,
     Ids,
@@ -71,6 +72,8 @@ struct CorruptBlock {
     step: Step,
     /// The number of fetches that timed out. A link's round trip may exceed the initial timeout.
     late: u32,
+    /// The log servers that failed to copy the block. They may have it from an earlier attempt.
+    requesters: BTreeMap<NodeId, Endpoint>,
 }
 
 #[derive(Clone, Debug)]
@@ -195,16 +198,26 @@ impl Repairs {
                 continue;
             }
             let is_known = self.corrupt_blocks.contains_key(&place);
-            if is_known || self.corrupt_blocks.len() >= CORRUPT_BLOCKS_MAX {
+            if !is_known && self.corrupt_blocks.len() >= CORRUPT_BLOCKS_MAX {
                 continue;
             }
-            cx.note(Note::Warning { code: "corrupt_block", detail: failure.to_string() });
-            let what = failure.what.clone();
-            let corrupt_block =
-                CorruptBlock { block, found_by, what, since: cx.now, step: Step::Queued, late: 0 };
-            self.corrupt_blocks.insert(place, corrupt_block);
-            self.queue.insert((cx.now, place));
-            new += 1;
+            let corrupt_block = self.corrupt_blocks.entry(place).or_insert_with(|| CorruptBlock {
+                block,
+                found_by,
+                what: failure.what.clone(),
+                since: cx.now,
+                step: Step::Queued,
+                late: 0,
+                requesters: BTreeMap::new(),
+            });
+            if let Finder::Copy(requester) = found_by {
+                corrupt_block.requesters.insert(requester.node, requester);
+            }
+            if !is_known {
+                cx.note(Note::Warning { code: "corrupt_block", detail: failure.to_string() });
+                self.queue.insert((cx.now, place));
+                new += 1;
+            }
         }
         new
     }
@@ -333,7 +346,7 @@ impl Finder {
     const fn word(self) -> &'static str {
         match self {
             Self::Pull => "pull",
-            Self::Copy => "copy",
+            Self::Copy(_) => "copy",
             Self::Fetch => "fetch",
             Self::Ids => "ids",
             Self::Scrub => "scrub",
@@ -367,16 +380,22 @@ impl LogServer {
     fn has_source(&self, cx: &Cx<'_>, stream: StreamId, version: Version) -> bool {
         self.log.tail().body(stream, version).is_some()
             || (version <= self.log.served_limit()
-                && (self.archive.is_set || !self.sources(cx, stream).is_empty()))
+                && (self.archive.is_set || !self.sources(cx, (stream, version)).is_empty()))
     }
 
-    /// The other log servers that hold the stream.
-    fn sources(&self, cx: &Cx<'_>, stream: StreamId) -> Vec<Endpoint> {
+    /// The other log servers that may have a corrupt block, its replicas first.
+    fn sources(&self, cx: &Cx<'_>, place: Place) -> Vec<Endpoint> {
+        let (stream, _) = place;
         let mut sources = match (self.epochs.generation(), self.copying.follower()) {
             (Some(generation), _) => generation.holders(stream),
             (None, Some(follower)) => follower.holders(stream),
             (None, None) => Vec::new(),
         };
+        for requester in self.repairs.corrupt_blocks[&place].requesters.values() {
+            if sources.iter().all(|source| source.node != requester.node) {
+                sources.push(*requester);
+            }
+        }
         sources.retain(|source| source.node != cx.me.node);
         sources
     }
@@ -456,7 +475,7 @@ impl LogServer {
             let body = body.contiguous();
             return self.repairs.write_body(cx, &mut self.log, id, place, body, cx.me.node);
         }
-        let sources = self.sources(cx, stream);
+        let sources = self.sources(cx, place);
         self.ask_next(cx, id, place, sources);
     }
 
@@ -522,7 +541,7 @@ impl LogServer {
             }
             return self.ask_next(cx, id, place, rest);
         }
-        if self.sources(cx, place.0).first() != Some(&from) {
+        if self.sources(cx, place).first() != Some(&from) {
             cx.mark(Mark::MendElsewhere);
         }
         self.repairs.write_body(cx, &mut self.log, id, place, body, from.node);
@@ -581,7 +600,9 @@ impl LogServer {
         }
         let FetchBlock { number, stream, version } = fetch;
         // I11: a recovery may still drop versions above the served limit, on either server.
-        let is_committed = version <= self.log.served_limit();
+        // A suffix check ends at or below a published recovery version.
+        let is_committed = version <= self.log.served_limit()
+            || self.copying.suffix_check().is_some_and(|check| version <= check.needed_through);
         let mut block = match self.log.store().block(stream, version) {
             Ok(block) => block.filter(|_| is_committed),
             Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),

@@ -124,6 +124,9 @@ impl LogServer {
             );
             return cx.halt("forked_history", detail);
         }
+        if !self.copying.check_suffix(cx, &self.log, catch_up, certain) {
+            return;
+        }
         self.log.meta_mut().note_skipped(plan, certain);
         let is_resumed = self.log.epoch() == log_epoch;
         if !is_resumed {

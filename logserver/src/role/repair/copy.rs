@@ -226,7 +226,7 @@ impl LogServer {
                 answer_copy(cx, &self.log, requester, copied, answer, &bodies);
             }
             Err(failures) => {
-                self.repairs.find_damage(cx, &self.log, &failures, Finder::Copy);
+                self.repairs.find_damage(cx, &self.log, &failures, Finder::Copy(requester.to));
                 let failure = &failures[0];
                 if failure.block.version > self.log.served_limit() {
                     report_damage(cx, &self.epochs);

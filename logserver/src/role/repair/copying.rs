@@ -1,7 +1,7 @@
 //! Holds the task that copies from other replicas. It owns the timer `Copies`, and gets the responses.
 //!
 //! The tasks exclude each other: a move begins only in a serving epoch, a catch-up or a rebuild ends that
-//! epoch here, and a rebuild comes before its catch-up.
+//! epoch here, and a rebuild or a suffix check comes before its catch-up.
 
 use core::mem::discriminant;
 use std::collections::BTreeSet;
@@ -32,7 +32,25 @@ pub(in crate::role) enum Task {
     Idle,
     CatchUp(Follower),
     Rebuild(Rebuild),
+    SuffixCheck(Follower),
     Move(Copier),
+}
+
+impl Task {
+    /// Whether it only reads, to find out if a part of the log may be discarded.
+    pub(in crate::role) const fn is_dry_run(&self) -> bool {
+        matches!(self, Self::Rebuild(_) | Self::SuffixCheck(_))
+    }
+
+    const fn reader_mut(&mut self) -> Option<&mut Follower> {
+        match self {
+            Self::Idle => None,
+            Self::CatchUp(reader)
+            | Self::SuffixCheck(reader)
+            | Self::Rebuild(Rebuild { reader, .. })
+            | Self::Move(Copier { follower: reader, .. }) => Some(reader),
+        }
+    }
 }
 
 impl Copying {
@@ -56,11 +74,7 @@ impl Copying {
 
     /// Begins the task's next round, or follows up on the current one.
     pub(in crate::role) fn ask(&mut self, cx: &mut Cx<'_>) {
-        let follower = match &mut self.task {
-            Task::Idle => panic!("no task is copying"),
-            Task::CatchUp(follower) | Task::Move(Copier { follower, .. }) => follower,
-            Task::Rebuild(rebuild) => &mut rebuild.reader,
-        };
+        let follower = self.task.reader_mut().expect("a task is copying");
         follower.ask(cx, &mut self.last_round, &self.unusable);
     }
 
@@ -78,6 +92,14 @@ impl Copying {
 
     pub(super) const fn follower_mut(&mut self) -> Option<&mut Follower> {
         if let Task::CatchUp(follower) = &mut self.task { Some(follower) } else { None }
+    }
+
+    pub(super) const fn reader_mut(&mut self) -> Option<&mut Follower> {
+        self.task.reader_mut()
+    }
+
+    pub(super) const fn suffix_check(&self) -> Option<&Follower> {
+        if let Task::SuffixCheck(reader) = &self.task { Some(reader) } else { None }
     }
 
     pub(super) const fn rebuild(&self) -> Option<&Rebuild> {
@@ -114,15 +136,11 @@ impl Copying {
         from: Endpoint,
         reply: PullProbeReply,
     ) {
-        let follower = match &mut self.task {
-            Task::Rebuild(rebuild) => &mut rebuild.reader,
-            Task::CatchUp(follower) | Task::Move(Copier { follower, .. })
-                if !follower.is_over(epochs.locked()) =>
-            {
-                follower
-            }
-            _ => return,
-        };
-        follower.take_probe_reply(cx, from.node, reply);
+        let is_dry_run = self.task.is_dry_run();
+        if let Some(reader) = self.reader_mut()
+            && (is_dry_run || !reader.is_over(epochs.locked()))
+        {
+            reader.take_probe_reply(cx, from.node, reply);
+        }
     }
 }

@@ -259,6 +259,7 @@ impl Follower {
         if self.avoided.is_some() && damaged.is_none() {
             cx.mark(Mark::CatchUpElsewhere);
         }
+        let is_damaged_again = self.avoided.is_some() && damaged.is_some();
         self.avoided = damaged;
         // The follower is near the end if the source with the lowest end has sent all that it has. A locked
         // source does not advance, however much more the others have.
@@ -266,6 +267,11 @@ impl Follower {
         self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all);
         self.retain(cx, &answers, end);
         self.not_before = self.transfer.end_round(cx);
+        if is_damaged_again && end == self.at && self.is_live() {
+            // Only a repair at a source helps now.
+            let rest = Duration::from_millis(cx.knobs.copy_ms) * PATIENCE_ROUNDS;
+            self.not_before = self.not_before.max(cx.now.plus(rest));
+        }
         let evictions = core::mem::take(&mut self.evictions).into_values().collect();
         Some(Round { answers: answers.into_values().collect(), evictions, damaged })
     }

@@ -2,6 +2,7 @@
 //!
 //! - [`scrub`] finds corrupt blocks, and [`block`] repairs them in place
 //! - [`catch_up`] fetches missed versions, which [`copy`] serves on the other replicas
+//! - `suffix_check` keeps a catch-up from dropping the last intact copy of a block
 //! - [`moves`] fetches the streams that a change of placement adds
 //! - [`copying`] holds the catch-up, rebuild or move that is running
 //! - `follower` sends the requests of a catch-up, a rebuild or a move, and collects the responses
@@ -16,4 +17,5 @@ pub(in crate::role) mod follower;
 pub(super) mod moves;
 pub(super) mod rebuild;
 pub(super) mod scrub;
+mod suffix_check;
 pub(super) mod trim_sync;

@@ -114,7 +114,7 @@ impl LogServer {
         if self.copying.rebuild().is_some_and(|running| running.epoch >= plan.epoch) {
             return;
         }
-        self.copying.stop_if(|task| matches!(task, Task::CatchUp(_)));
+        self.copying.stop_if(|task| matches!(task, Task::CatchUp(_) | Task::SuffixCheck(_)));
         let is_replica = catch_up.present_in > Epoch::ZERO;
         if is_replica && has_forked(&self.log, catch_up) {
             let detail = format!(

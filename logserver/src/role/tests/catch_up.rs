@@ -1,8 +1,8 @@
 //! Tests of catch-up: which versions an absent log server drops and copies, and how it returns.
 
 use common::message::{
-    CatchUp, CaughtUp, Confirmed, Copied, CopiedTrim, Copy, EpochPlan, Lock, LogState, Message,
-    PulledBlock, PulledVersion, Recruit, Recruited, Serve,
+    CatchUp, CaughtUp, Confirmed, Copied, CopiedTrim, Copy, EpochPlan, FetchBlock, Lock, LogState,
+    Message, PulledBlock, PulledVersion, Recruit, Recruited, Serve,
 };
 use common::{
     Code, Endpoint, Epoch, Mark, NodeId, Offset, Payload, Role, StreamId, Time, Version, WallTime,
@@ -310,6 +310,58 @@ fn what_was_copied_for_an_epoch_that_came_to_nothing_is_cut_off() {
     catch_up(&mut rig, 5, 20);
     assert_eq!(asked(&mut rig)[0].after, Version(40));
     assert_eq!(rig.server.status().last, Version(40));
+}
+
+#[test]
+fn a_copy_for_an_abandoned_epoch_stays_until_its_source_can_read_it_again() {
+    let mut rig = absent(4);
+    let returning = plan(&rig, 2, 60, true);
+    rig.send(leader(), 2, Recruit { role: Role::LogServer, plan: returning });
+    rig.settle();
+    let copy = asked(&mut rig).pop().expect("the rest is asked for");
+    rig.send(whole(), 2, copied(&copy, 60, &[(55, 3)]));
+    rig.settle();
+    rig.sent.clear();
+    // Epoch 3 commits 55 without this server.
+    catch_up(&mut rig, 3, 60);
+    let copy = asked(&mut rig).pop().expect("the dry run begins");
+    rig.send(whole(), 3, damaged(&copy));
+    catch_up(&mut rig, 3, 60);
+    assert!(!rig.marks.contains(&Mark::CatchUpCut));
+
+    rig.send(whole(), 3, FetchBlock { number: 1, stream: StreamId(17), version: Version(55) });
+    rig.settle();
+    let bodies = rig.take_sent(|message| match message {
+        Message::FetchedBlock(fetched) => Some(fetched.payload.contiguous()),
+        _ => None,
+    });
+    assert_eq!(bodies, [body(55, 1, 20)], "the source repairs its block from here");
+
+    rig.pass_ms(rig.knobs.copy_ms);
+    let copy = asked(&mut rig).pop().expect("the dry run continues");
+    rig.send(whole(), 3, copied(&copy, 60, &[(55, 3)]));
+    catch_up(&mut rig, 3, 60);
+    assert!(rig.marks.contains(&Mark::CatchUpCut));
+    assert_eq!(asked(&mut rig)[0].after, Version(30));
+}
+
+#[test]
+fn a_source_that_stays_damaged_is_asked_again_only_after_a_pause() {
+    let mut rig = absent(4);
+    catch_up(&mut rig, 3, 20);
+    for _ in 0..2 {
+        let copy = asked(&mut rig).pop().expect("a round begins at once");
+        rig.send(whole(), 3, damaged(&copy));
+        rig.settle();
+    }
+    rig.pass_ms(rig.knobs.copy_ms);
+    assert_eq!(asked(&mut rig), []);
+    rig.pass_ms(10 * rig.knobs.copy_ms);
+    assert_eq!(asked(&mut rig).len(), 1);
+}
+
+fn damaged(copy: &Copy) -> Copied {
+    Copied { is_all: false, is_damaged: true, ..copied(copy, copy.after.0, &[]) }
 }
 
 #[test]

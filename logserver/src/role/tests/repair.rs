@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use common::disk::{File, PAGE_BYTES};
-use common::message::{Announce, FetchBlock, FetchedBlock, Message, PulledBlock};
+use common::message::{Announce, Copy, FetchBlock, FetchedBlock, Message, PulledBlock};
 use common::{
     Code, Endpoint, Epoch, Knobs, Mark, Note, Offset, Payload, RequestId, Role, SegmentId,
     StreamId, Version,
@@ -109,6 +109,34 @@ fn a_pull_waits_until_its_block_is_repaired_and_every_byte_is_as_before() {
         let status = rig.server.status().mends;
         assert_eq!((status.damaged, status.mended, status.pulls_waiting), (0, 1, 0));
     }
+}
+
+#[test]
+fn a_log_server_that_could_not_copy_a_block_is_asked_for_it_after_the_replicas() {
+    let mut rig = filled(1, 3, 50);
+    rig.disk.flip(SEGMENT, FIRST_BODY + 20);
+    let absent = endpoint(3, Role::LogServer);
+    let copy = Copy {
+        round: 1,
+        node: absent.node,
+        whole: vec![rig.me.node],
+        others: vec![absent.node],
+        replication: 2,
+        seats: Default::default(),
+        wants_all_trims: false,
+        after: Version::ZERO,
+        through: Version::ZERO,
+    };
+    rig.send(absent, 1, copy);
+    rig.settle();
+    let (to, fetch) = asked(&mut rig).remove(0);
+    assert_eq!(to, other());
+    rig.send(other(), 1, FetchedBlock { block: None, ..fetched(&fetch, 0, &Bytes::new()) });
+    let (to, fetch) = asked(&mut rig).remove(0);
+    assert_eq!(to, absent);
+    rig.send(absent, 1, fetched(&fetch, 0, &body(10, 2, 50)));
+    rig.settle();
+    assert!(is_repaired(&rig));
 }
 
 #[test]
