@@ -12,13 +12,13 @@ pub(super) mod state;
 
 use std::collections::BTreeSet;
 
-use common::message::{Located, Message};
+use common::message::{Located, Message, Place};
 use common::{Code, Cx, Refusal, StreamId, Time, Version};
 
 use self::state::{Operation, TrimWork, Work};
 use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
-use super::request::unexpected;
+use super::request::{DAMAGED_REPLIES_MAX, unexpected};
 use super::results::{Response, TrimState};
 use super::state::{Session, Task};
 use crate::Error;
@@ -60,7 +60,7 @@ impl Session {
         }
         match &operation.work {
             Work::Trim(_) => self.place_trim(cx, key),
-            Work::Locate { .. } => self.place_locate(cx, key),
+            Work::Locate { stream, place } => self.place_locate(cx, key, *stream, *place),
             Work::Retention(_) => self.place_retention(cx, key),
             Work::Describe { .. } => self.place_describe(cx, key),
             Work::Catalog(_) => self.place_catalog(cx, key),
@@ -101,15 +101,20 @@ impl Session {
         true
     }
 
-    fn place_locate(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Operation { work: Work::Locate { stream, place }, deadline, is_asking, .. }) =
-            self.operations.get_mut(&key)
-        else {
-            panic!("{key:?} locates nothing");
-        };
-        let Some(at) = self.cluster.holders(*stream).first().copied() else { return false };
-        *is_asking = true;
-        let (ask, deadline) = (Ask::Locate { at, stream: *stream, place: *place }, *deadline);
+    /// Asks the stream's first replica, and the next one after each that was damaged.
+    pub(super) fn place_locate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        stream: StreamId,
+        place: Place,
+    ) -> bool {
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        let mut holders = self.cluster.holders(stream).into_iter().cycle();
+        let Some(at) = holders.nth(operation.damage_count as usize) else { return false };
+        operation.is_asking = true;
+        let deadline = operation.deadline;
+        let ask = Ask::Locate { at, stream, place };
         self.ask(cx, Owner::Operation(key), ask, Some(deadline));
         true
     }
@@ -152,6 +157,14 @@ impl Session {
         operation.is_asking = false;
         match (&mut operation.work, reply) {
             (_, Reply::Lost | Reply::Late) => return self.retry_operation(cx, key),
+            // Another replica can answer, and the next epoch leaves the damaged one out.
+            (_, Reply::Refused(refusal))
+                if refusal.code() == Code::Corrupt
+                    && operation.damage_count < DAMAGED_REPLIES_MAX =>
+            {
+                operation.damage_count += 1;
+                return self.retry_operation(cx, key);
+            }
             (Work::Trim(work), Reply::Message(Message::Trimmed(trimmed))) => {
                 let (through, first_offset) = (trimmed.through, trimmed.first_offset);
                 work.done.insert(work.at, TrimState { through, first_offset });

@@ -30,8 +30,8 @@ const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
 
 /// The pause before trying the next node, after one has responded that it is not the leader.
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
-/// A lookup of an id gives up after so many replies of damaged replicas.
-const DAMAGED_REPLIES_MAX: u32 = 8;
+/// A lookup or a trim gives up after so many replies of damaged replicas.
+pub(super) const DAMAGED_REPLIES_MAX: u32 = 8;
 
 impl Session {
     pub(super) fn ask(

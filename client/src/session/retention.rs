@@ -44,6 +44,7 @@ const STALE_MIN: u64 = 256;
 enum Decision {
     Answer(Result<Response, Error>),
     Ask(Ask),
+    Locate(StreamId, Place),
     Commit(Vec<Change>, Outcome),
     Trim(StreamId, Version, Option<Enforced>),
     /// No replica is connected.
@@ -219,6 +220,7 @@ impl Session {
         match decision {
             Decision::Answer(result) => self.finish_operation(key, result),
             Decision::Wait => return false,
+            Decision::Locate(stream, place) => return self.place_locate(cx, key, stream, place),
             Decision::Ask(ask) => {
                 let operation = self.operations.get_mut(&key).expect("it was just looked at");
                 operation.is_asking = true;

@@ -21,6 +21,8 @@ pub(in crate::session) struct Operation {
     pub(in crate::session) backoff: Backoff,
     /// Whether a request or a commit of this operation is outstanding.
     pub(in crate::session) is_asking: bool,
+    /// Replies of replicas that could not read their index.
+    pub(in crate::session) damage_count: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -93,7 +95,7 @@ impl TrimWork {
 impl Operation {
     pub(in crate::session) fn new(call: CallId, work: Work) -> Self {
         let backoff = Backoff::default();
-        Self { call, work, deadline: Time::ZERO, backoff, is_asking: false }
+        Self { call, work, deadline: Time::ZERO, backoff, is_asking: false, damage_count: 0 }
     }
 
     pub(in crate::session) fn describe(

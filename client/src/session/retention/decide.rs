@@ -11,7 +11,6 @@ use super::state::{Clock, CursorStart, NewCursor, Outcome, RetentionWork, Want};
 use super::{AGAIN_MAX, Decision, STALE_MIN, places};
 use crate::Error;
 use crate::session::ids::Key;
-use crate::session::request::state::Ask;
 use crate::session::results::{Enforced, Response};
 use crate::session::state::Session;
 
@@ -110,10 +109,7 @@ impl Session {
     ) -> Decision {
         // A concurrent change of the policy makes the commit conflict.
         if let Some(place) = places(&entry.policy, clock, cx.wall).nth(located.len()) {
-            return match self.cluster.holders(stream).first().copied() {
-                Some(at) => Decision::Ask(Ask::Locate { at, stream, place }),
-                None => Decision::Wait,
-            };
+            return Decision::Locate(stream, place);
         }
         let over = entry.cursors.iter().filter(|(name, cursor)| {
             cursor.expiry == Expiry::Drop

@@ -11,8 +11,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::StreamDefinition;
 use common::message::{
     ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Described, FoundId,
-    FoundSection, IdFound, Located, Message, Place, Pull, Pulled, PulledBlock, PulledVersion,
-    Pulling, ReadVersionReply, Refused, Row, Rows, StreamState, Trimmed,
+    FoundSection, IdFound, Locate, Located, Message, Place, Pull, Pulled, PulledBlock,
+    PulledVersion, Pulling, ReadVersionReply, Refused, Row, Rows, StreamState, Trim, Trimmed,
 };
 use common::record::{Section, decode_records};
 use common::retention::Change;
@@ -105,6 +105,8 @@ pub(super) struct Fake {
     waiting: Vec<(Endpoint, Endpoint, Pull)>,
     /// So many pulls are answered by servers that don't know yet what is committed.
     pub(super) lagging: u32,
+    /// Log servers that cannot read their index.
+    pub(super) damaged: Vec<NodeId>,
     /// The number of each pull, and what it wants.
     pub(super) pulls: Vec<(RequestId, Version)>,
     pub(super) done: Vec<Completion>,
@@ -156,6 +158,7 @@ impl Fake {
             waits: false,
             waiting: Vec::new(),
             lagging: 0,
+            damaged: Vec::new(),
             pulls: Vec::new(),
             done: Vec::new(),
             commit_requests: 0,
@@ -431,6 +434,12 @@ impl Fake {
                 self.reply(to, from, view);
             }
             Message::Pull(pull) => self.take_pull(from, to, &pull),
+            Message::Trim(Trim { request, .. }) | Message::Locate(Locate { request, .. })
+                if self.damaged.contains(&to.node) =>
+            {
+                let refusal = Refusal::new(Code::Corrupt, "the index is unreadable");
+                self.reply(to, from, Refused { request, refusal });
+            }
             Message::Trim(trim) => {
                 let through = self.trims.entry((to.node, trim.stream)).or_default();
                 *through = (*through).max(trim.through);

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use common::message::{CommitKind, CommitOutcome, CommitRequest};
+use common::message::{CommitKind, CommitOutcome, CommitRequest, Place};
 use common::{
     Code, FILTER_HEADERS_MAX, Filter, IdempotencyId, KeyRange, Mark, NodeId, Offset, Ranges,
     RequestId, StreamId, Version,
@@ -593,6 +593,34 @@ fn trims_reach_every_holder_and_descriptions_come_in_the_order_asked() {
     assert_eq!(states.iter().map(|state| state.stream).collect::<Vec<_>>(), streams);
     let count = count(&fake, "Describe") - before;
     assert!(count <= 3, "{count} questions, to 3 servers");
+}
+
+#[test]
+fn a_lookup_fails_only_if_every_replica_is_damaged() {
+    let mut fake = Fake::connected(16);
+    let place = Place::Offset(Offset(1));
+    for node in 1..=3 {
+        fake.damaged = vec![NodeId(node)];
+        fake.drive(|session, cx| session.find_place(cx, CallId(node), A, place));
+        assert!(matches!(fake.answer(node).result, Ok(Answer::Located { .. })), "n{node}");
+    }
+    fake.damaged = (1..=3).map(NodeId).collect();
+    fake.drive(|session, cx| session.find_place(cx, CallId(4), A, place));
+    assert_eq!(error(&mut fake, 4).code(), Code::Corrupt);
+}
+
+#[test]
+fn a_trim_is_retried_while_a_replica_is_damaged() {
+    let mut fake = Fake::connected(16);
+    read_version(&mut fake);
+    fake.damaged = (1..=3).map(NodeId).collect();
+    fake.drive(|session, cx| session.trim(cx, CallId(1), A, Version(5)));
+    while count(&fake, "Trim") < 3 {
+        assert!(fake.done.is_empty(), "{:?}", fake.done);
+        fake.tick();
+    }
+    fake.damaged.clear();
+    assert!(matches!(fake.answer(1).result, Ok(Answer::Trimmed(_))));
 }
 
 #[test]
