@@ -115,11 +115,14 @@ impl Layout {
             log_servers: ids(&self.log_servers),
             replication: self.replication,
             spares: (1..=self.nodes).map(NodeId).collect(),
-            domains: (1..=self.nodes)
-                .map(|node| (NodeId(node), format!("rack {}", node % 3)))
-                .collect(),
+            domains: (1..=self.nodes).map(|node| (NodeId(node), label_of(NodeId(node)))).collect(),
         }
     }
+}
+
+/// The failure domain that a node is configured with.
+pub(crate) fn label_of(node: NodeId) -> String {
+    format!("rack {}", node.0 % 3)
 }
 
 #[cfg(test)]

@@ -548,7 +548,7 @@ impl Run {
         let card = NodeCard {
             disk: NEW_DISK,
             address: format!("n{}:1", newcomer.0),
-            label: format!("rack {}", newcomer.0 % 3),
+            label: crate::layout::label_of(newcomer),
             tls_name: "new".to_owned(),
         };
         for candidate in (1..=self.config.layout.candidates).map(NodeId) {

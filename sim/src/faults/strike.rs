@@ -1,5 +1,6 @@
 //! Bringing a fault about.
 
+use common::membership::SlotId;
 use common::placement::Placement;
 use common::{NodeId, Prng};
 
@@ -7,6 +8,7 @@ use super::{Decision, Fault, MS};
 use crate::atlas::{Atlas, Victim};
 use crate::clock::Moment;
 use crate::disk::{Crash, Harm};
+use crate::layout::label_of;
 use crate::process::Spawn;
 use crate::workload::FIRST_CLIENT;
 use crate::world::World;
@@ -146,15 +148,22 @@ fn may_lose<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
         && (!is_placed || (others_have_it && can_replace(world, node)))
 }
 
-/// Whether a standby node or the remaining log servers can take the streams of this one.
+/// Whether a standby node or the remaining log servers can take the streams of this one. Spread replicas
+/// need enough labels, and a replacement node may have another label than the one recorded for its slot.
 pub(crate) fn can_replace<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let state = world.register_state();
     let (seats, Some(current)) = (&state.membership.seats, state.placement()) else {
         return false;
     };
     let target = seats.configuration().change.as_ref().map_or(&current, |change| &change.target);
-    let domains = target.shared_domains();
-    let domain_of = |seat| domains.iter().find(|slot| slot.seat == seat).map(|slot| slot.domain);
+    let is_spread = !target.shared_domains().is_empty();
+    let domain_of = |slot: SlotId| {
+        let placed = state.placed().into_iter().find(|other| seats.slot_of(*other) == slot);
+        let other = placed.unwrap_or(NodeId(slot.0));
+        let joined = state.membership.joined.of_node(other);
+        is_spread
+            .then(|| joined.map_or_else(|| label_of(other), |joined| joined.card.label.clone()))
+    };
     let rest = target.slot_ids().filter(|slot| *slot != seats.slot_of(node));
     Placement::new(rest.map(|slot| (slot, domain_of(slot))), target.replication()).is_valid()
         || has_replacement(world, node)
