@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cli_support::connect::ConnectArgs;
@@ -44,6 +44,14 @@ impl Observers {
             nodes.push(named);
         }
         Ok(Self { nodes, device: device.map(Path::to_owned) })
+    }
+
+    /// Samples at both ends of a period, and returns the difference.
+    pub(super) async fn costs_within(&self, (begin, end): (Instant, Instant)) -> Result<Costs> {
+        tokio::time::sleep_until(begin.into()).await;
+        let before = self.read().await?;
+        tokio::time::sleep_until(end.into()).await;
+        self.read().await?.since(&before)
     }
 
     /// Takes a sample.

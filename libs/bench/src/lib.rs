@@ -10,6 +10,7 @@ mod audit;
 mod backup;
 mod failover;
 mod fanout;
+mod open_loop;
 mod pull;
 mod resolver;
 mod schedule;

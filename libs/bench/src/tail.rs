@@ -13,16 +13,16 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cli_support::output::{Output, progress};
-use client::Transaction;
 use client::async_client::{Client, Pull};
 use common::StreamId;
 use serde_json::{Value, json};
 
-use super::accounts::{Costs, Observers};
-use super::schedule::{OPEN_MAX, Pacer, STAMP_BYTES, Schedule, stamp, stamped};
-use super::{Latencies, Target, TargetArgs};
+use super::accounts::Costs;
+use super::open_loop::{Board, Seen};
+use super::schedule::{Pacer, STAMP_BYTES, Schedule};
+use super::{Target, TargetArgs};
 use crate::streams::ensure_stream;
 
 /// How long the consumer may take for the last records.
@@ -58,8 +58,8 @@ pub(super) async fn run(args: &TailArgs, output: Output) -> Result<()> {
         let pull = handles[1].pull([stream], start).await?;
         let schedule = Schedule::new(*rate, args.warm_up_seconds, args.seconds);
         let run = Run { stream, number, size: args.size.max(STAMP_BYTES), schedule };
-        let measured = run.measure(&handles[0], pull, &target).await?;
-        let json = measured.json(*rate, &run);
+        let (seen, costs) = measure(&target, &handles[0], pull, &run).await?;
+        let json = report(*rate, &run, &seen, &costs);
         output.print(&json, || {
             format!(
                 "{rate:6}/s  commit p50 {:>6} p99 {:>6} us  consumer p50 {:>6} p99 {:>6} us",
@@ -83,141 +83,56 @@ struct Run {
     schedule: Schedule,
 }
 
-#[derive(Default)]
-struct Seen {
-    commit: Latencies,
-    consumer: Latencies,
-    /// How late the append was called.
-    call: Latencies,
-    open: u64,
-    failure: Option<anyhow::Error>,
-}
-
-struct Measured {
-    seen: Seen,
-    costs: Costs,
-}
-
-impl Run {
-    async fn measure(&self, client: &Client, pull: Pull, target: &Target) -> Result<Measured> {
-        let observers = target.observers().await?;
-        let bar = progress("appending", self.schedule.total);
-        let seen = Rc::new(RefCell::new(Seen::default()));
-        let schedule = Schedule { begin: Instant::now() + self.schedule.interval, ..self.schedule };
-        let consumer =
-            tokio::task::spawn_local(consume(pull, schedule, self.number, Rc::clone(&seen)));
-        let sampler = tokio::task::spawn_local(sample(observers, schedule));
-        let pacer = Pacer::start(&schedule)?;
-        let mut issued = 0;
-        while issued < schedule.total {
-            pacer.tick().await?;
-            while issued < schedule.due_by(Instant::now()) {
-                self.append(client, issued, schedule, &seen).await;
-                issued += 1;
-                if seen.borrow().open > OPEN_MAX {
-                    bail!(
-                        "--rate is too high for the node: the limit of {OPEN_MAX} open commits is \
-                        reached"
-                    );
-                }
-            }
-            bar.set_position(issued);
+async fn measure(target: &Target, client: &Client, pull: Pull, run: &Run) -> Result<(Seen, Costs)> {
+    let observers = target.observers().await?;
+    let bar = progress("appending", run.schedule.total);
+    let schedule = Schedule { begin: Instant::now() + run.schedule.interval, ..run.schedule };
+    let board = Rc::new(RefCell::new(Board::open(run.number, schedule)?));
+    let consumer = tokio::task::spawn_local(consume(pull, Rc::clone(&board)));
+    let window = (schedule.due(schedule.first_measured), schedule.due(schedule.total));
+    let sampler = tokio::task::spawn_local(async move { observers.costs_within(window).await });
+    let pacer = Pacer::start(&schedule)?;
+    let mut issued = 0;
+    while issued < schedule.total {
+        pacer.tick().await?;
+        while issued < schedule.due_by(Instant::now()) {
+            Board::append(&board, client, run.stream, issued, run.size).await;
+            issued += 1;
+            board.borrow().check_rate()?;
         }
-        let consumed = tokio::time::timeout(PATIENCE, consumer).await;
-        consumed.context("the consumer timed out before receiving every record")???;
-        let costs = sampler.await??;
-        while seen.borrow().open > 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        bar.finish_and_clear();
-        let mut seen = seen.take();
-        match seen.failure.take() {
-            Some(failure) => Err(failure),
-            None => Ok(Measured { seen, costs }),
-        }
+        bar.set_position(issued);
     }
-
-    /// Calls, and leaves the verdict to a task of its own.
-    async fn append(
-        &self,
-        client: &Client,
-        record: u64,
-        schedule: Schedule,
-        seen: &Rc<RefCell<Seen>>,
-    ) {
-        let mut transaction = Transaction::new();
-        transaction.append(self.stream, stamped(self.number, record, self.size));
-        let (due, is_measured) = (schedule.due(record), record >= schedule.first_measured);
-        if is_measured {
-            seen.borrow_mut().call.record(due.elapsed());
-        }
-        seen.borrow_mut().open += 1;
-        let verdict = client.submit(transaction).await;
-        let seen = Rc::clone(seen);
-        tokio::task::spawn_local(async move {
-            let outcome = verdict.await;
-            let mut seen = seen.borrow_mut();
-            seen.open -= 1;
-            match outcome {
-                Ok(_) if is_measured => seen.commit.record(due.elapsed()),
-                Ok(_) => {}
-                Err(error) => drop(seen.failure.get_or_insert(error.into())),
-            }
-        });
+    let consumed = tokio::time::timeout(PATIENCE, consumer).await;
+    consumed.context("the consumer timed out before receiving every record")???;
+    let costs = sampler.await??;
+    while board.borrow().unacknowledged() > 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
+    bar.finish_and_clear();
+    let mut board = board.take();
+    board.take_failure()?;
+    Ok((board.take_seen(), costs))
 }
 
 /// Reads every record of the run, each exactly once.
-async fn consume(
-    mut pull: Pull,
-    schedule: Schedule,
-    number: u64,
-    seen: Rc<RefCell<Seen>>,
-) -> Result<()> {
-    let mut is_there = vec![false; usize::try_from(schedule.total)?];
-    let mut missing = schedule.total;
-    while missing > 0 {
-        let pulled = pull.next().await?;
-        let now = Instant::now();
-        for block in pulled.batches.iter().flat_map(|batch| &batch.blocks) {
-            for delivered in block.records()? {
-                let Some((run, record)) = stamp(&delivered.record.value) else { continue };
-                if run != number || record >= schedule.total {
-                    continue;
-                }
-                let place = &mut is_there[usize::try_from(record)?];
-                ensure!(!std::mem::replace(place, true), "record {record} was delivered twice");
-                missing -= 1;
-                if record >= schedule.first_measured {
-                    seen.borrow_mut().consumer.record(now - schedule.due(record));
-                }
-            }
-        }
+async fn consume(mut pull: Pull, board: Rc<RefCell<Board>>) -> Result<()> {
+    while board.borrow().undelivered() > 0 {
+        Board::receive(&board, &mut pull).await?;
     }
     Ok(())
 }
 
-async fn sample(observers: Observers, schedule: Schedule) -> Result<Costs> {
-    tokio::time::sleep_until(schedule.due(schedule.first_measured).into()).await;
-    let before = observers.read().await?;
-    tokio::time::sleep_until(schedule.due(schedule.total).into()).await;
-    observers.read().await?.since(&before)
-}
-
-impl Measured {
-    fn json(&self, rate: u64, run: &Run) -> Value {
-        let Seen { commit, consumer, call, .. } = &self.seen;
-        let behind =
-            consumer.quantile_us(0.5).cast_signed() - commit.quantile_us(0.5).cast_signed();
-        json!({
-            "rate": rate,
-            "size": run.size,
-            "records": commit.count(),
-            "commit": commit.json(),
-            "consumer": consumer.json(),
-            "consumer_behind_commit_p50_us": behind,
-            "call_late": call.json(),
-            "costs": self.costs.json(),
-        })
-    }
+fn report(rate: u64, run: &Run, seen: &Seen, costs: &Costs) -> Value {
+    let Seen { commit, consumer, call, .. } = seen;
+    let behind = consumer.quantile_us(0.5).cast_signed() - commit.quantile_us(0.5).cast_signed();
+    json!({
+        "rate": rate,
+        "size": run.size,
+        "records": commit.count(),
+        "commit": commit.json(),
+        "consumer": consumer.json(),
+        "consumer_behind_commit_p50_us": behind,
+        "call_late": call.json(),
+        "costs": costs.json(),
+    })
 }

@@ -29,8 +29,9 @@ use client::async_client::{Client, Pull};
 use common::{Knobs, StreamId};
 
 use self::lagging::{Backlog, Lagging};
-use self::phase::{Board, Measured, Phase};
+use self::phase::{Measured, Phase};
 use self::report::{Round, SetUp};
+use super::open_loop::Board;
 use super::schedule::STAMP_BYTES;
 use super::streams::ensure_streams;
 use super::{Target, TargetArgs, pull};
