@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use cli_support::output::{Output, progress};
 use client::Transaction;
@@ -13,7 +13,7 @@ use common::StreamId;
 use serde_json::json;
 
 use super::accounts::Costs;
-use super::{Latencies, LoadArgs, Target, extend, round};
+use super::{Latencies, LoadArgs, Target, close_clients, extend, open_clients, round};
 use crate::streams::ensure_stream;
 
 /// Runs `append`, or `batch` with many records.
@@ -21,24 +21,26 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
         let connections = load.connections.clamp(1, *clients);
-        let handles = target.connections(connections).await?;
+        let handles = open_clients(&target.connect, connections).await?;
         let stream = ensure_stream(&handles[0], "bench/append").await?;
-        let measured = measure(&target, &handles, *clients, (stream, records, size), load).await?;
-        let acks_per_s = measured.latencies.count() as f64 / measured.seconds;
-        let mb_per_s = measured.costs.bytes_written as f64 / measured.seconds / 1e6;
-        let mut json = measured.latencies.json();
+        let (latencies, costs) =
+            measure(&target, &handles, *clients, (stream, records, size), load).await?;
+        let seconds = load.seconds as f64;
+        let acks_per_s = latencies.count() as f64 / seconds;
+        let mb_per_s = costs.bytes_written as f64 / seconds / 1e6;
+        let mut json = latencies.json();
         let rest = json!({
             "clients": clients,
             "connections": connections,
             "records": records,
             "size": size,
-            "seconds": measured.seconds,
+            "seconds": seconds,
             "acks_per_s": acks_per_s.round(),
             "records_per_s": (acks_per_s * records as f64).round(),
-            "flushes": measured.costs.flushes,
-            "bytes": measured.costs.bytes_written,
+            "flushes": costs.flushes,
+            "bytes": costs.bytes_written,
             "mb_per_s": round(mb_per_s, 1),
-            "costs": measured.costs.json(),
+            "costs": costs.json(),
         });
         extend(&mut json, rest);
         output.print(&json, || {
@@ -47,17 +49,9 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
                 json["acks_per_s"], json["p50_us"], json["p99_us"], json["flushes"], json["mb_per_s"]
             )
         })?;
-        for handle in handles {
-            handle.close().await;
-        }
+        close_clients(handles).await;
     }
     target.close()
-}
-
-struct Measured {
-    latencies: Latencies,
-    seconds: f64,
-    costs: Costs,
 }
 
 async fn measure(
@@ -66,48 +60,33 @@ async fn measure(
     clients: usize,
     (stream, records, size): (StreamId, u64, usize),
     load: &LoadArgs,
-) -> Result<Measured> {
-    let observers = target.observers().await?;
+) -> Result<(Latencies, Costs)> {
     let bar = progress("appending", 0);
     let value = Bytes::from(vec![b'x'; size]);
-    let begin = Instant::now() + Duration::from_secs(load.warm_up_seconds);
-    let end = begin + Duration::from_secs(load.seconds);
     let latencies = Rc::new(RefCell::new(Latencies::default()));
-    let callers: Vec<_> = (0..clients)
-        .map(|caller| {
-            let client = handles[caller % handles.len()].clone();
-            let (value, latencies, bar) = (value.clone(), Rc::clone(&latencies), bar.clone());
-            tokio::task::spawn_local(async move {
-                loop {
-                    let sent = Instant::now();
-                    if sent >= end {
-                        return anyhow::Ok(());
-                    }
-                    let mut transaction = Transaction::new();
-                    for _ in 0..records {
-                        transaction.append(stream, value.clone());
-                    }
-                    client.commit(transaction).await?;
-                    let now = Instant::now();
-                    if sent >= begin && now <= end {
-                        latencies.borrow_mut().record(now - sent);
-                        bar.inc(1);
-                    }
+    let start = |caller: usize, (begin, end): (Instant, Instant)| {
+        let client = handles[caller % handles.len()].clone();
+        let (value, latencies, bar) = (value.clone(), Rc::clone(&latencies), bar.clone());
+        tokio::task::spawn_local(async move {
+            loop {
+                let sent = Instant::now();
+                if sent >= end {
+                    return anyhow::Ok(());
                 }
-            })
+                let mut transaction = Transaction::new();
+                for _ in 0..records {
+                    transaction.append(stream, value.clone());
+                }
+                client.commit(transaction).await?;
+                let now = Instant::now();
+                if sent >= begin && now <= end {
+                    latencies.borrow_mut().record(now - sent);
+                    bar.inc(1);
+                }
+            }
         })
-        .collect();
-    tokio::time::sleep_until(begin.into()).await;
-    let before = observers.read().await?;
-    tokio::time::sleep_until(end.into()).await;
-    let costs = observers.read().await?.since(&before)?;
-    for caller in callers {
-        caller.await.context("a caller")??;
-    }
+    };
+    let costs = target.measure(load, clients, start).await?;
     bar.finish_and_clear();
-    Ok(Measured {
-        latencies: latencies.replace(Latencies::default()),
-        seconds: (end - begin).as_secs_f64(),
-        costs,
-    })
+    Ok((latencies.take(), costs))
 }

@@ -17,7 +17,7 @@ use common::{Prng, StreamId, Version};
 use serde_json::{Value, json};
 
 use crate::streams::ensure_stream;
-use crate::{round, txn};
+use crate::{open_clients, round, txn};
 
 /// The long log has this many times the load of the short one.
 const ROUNDS: u64 = 10;
@@ -107,10 +107,7 @@ impl Side {
     async fn start(directory: PathBuf, options: &[&str]) -> Result<Self> {
         let options = options.iter().map(|option| (*option).to_owned()).collect();
         let node = ChildNode::start_with(&directory, options)?;
-        let mut clients = Vec::new();
-        for _ in 0..CONNECTIONS {
-            clients.push(ConnectArgs::local(&directory).open().await?);
-        }
+        let clients = open_clients(&ConnectArgs::local(&directory), CONNECTIONS).await?;
         let stream = ensure_stream(&clients[0], "bench/audit").await?;
         Ok(Self { directory, node, clients, stream, commits: Vec::new(), cpu_us: 0 })
     }

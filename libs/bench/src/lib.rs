@@ -21,8 +21,8 @@ mod tail;
 mod txn;
 mod txn_values;
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
@@ -33,8 +33,10 @@ use cli_support::output::Output;
 use client::async_client::Client;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
-use accounts::Observers;
+use accounts::{Costs, Observers};
 pub use failover::{ClusterSpec, CreateCluster};
 
 /// Latencies in microseconds.
@@ -213,7 +215,7 @@ struct Target {
     child: Option<ChildNode>,
     /// Where the system counts what its disk does.
     device: Option<PathBuf>,
-    _temporary: Option<tempfile::TempDir>,
+    _temporary: Option<TempDir>,
 }
 
 impl Target {
@@ -227,13 +229,7 @@ impl Target {
             let device = connect.dir.as_deref().and_then(accounts::device_of);
             return Ok(Self { connect, child: None, device, _temporary: None });
         }
-        let temporary = match args.scratch {
-            Some(_) => None,
-            None => Some(tempfile::Builder::new().prefix("millrace-bench-").tempdir()?),
-        };
-        let directory =
-            args.scratch.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned()));
-        let directory = directory.context("no data directory")?;
+        let (directory, temporary) = data_directory(args.scratch.as_deref(), "millrace-bench-")?;
         let knobs = args.knobs.iter().flat_map(|knob| ["--knob".to_owned(), knob.clone()]);
         let poll = args.idle_poll_us.into_iter();
         let poll = poll.flat_map(|us| ["--idle-poll-us".to_owned(), us.to_string()]);
@@ -253,17 +249,50 @@ impl Target {
         self.child.as_mut().ok_or_else(|| Failure::usage(what))?.kill_and_restart()
     }
 
-    async fn connections(&self, count: usize) -> Result<Vec<Client>> {
-        let mut clients = Vec::new();
-        for _ in 0..count {
-            clients.push(self.connect.open().await?);
+    /// Runs `clients` closed loops to their end. `start` gets each one's index and the measured period.
+    async fn measure(
+        &self,
+        load: &LoadArgs,
+        clients: usize,
+        start: impl Fn(usize, (Instant, Instant)) -> JoinHandle<Result<()>>,
+    ) -> Result<Costs> {
+        let observers = self.observers().await?;
+        let begin = Instant::now() + Duration::from_secs(load.warm_up_seconds);
+        let period = (begin, begin + Duration::from_secs(load.seconds));
+        let callers: Vec<_> = (0..clients).map(|caller| start(caller, period)).collect();
+        let costs = observers.costs_within(period).await?;
+        for caller in callers {
+            caller.await.context("a caller")??;
         }
-        Ok(clients)
+        Ok(costs)
     }
 
     fn close(self) -> Result<()> {
         self.child.map_or(Ok(()), ChildNode::stop)
     }
+}
+
+async fn open_clients(connect: &ConnectArgs, count: usize) -> Result<Vec<Client>> {
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        clients.push(connect.open().await?);
+    }
+    Ok(clients)
+}
+
+async fn close_clients(clients: Vec<Client>) {
+    for client in clients {
+        client.close().await;
+    }
+}
+
+/// The `--scratch` directory, or else a temporary one and its guard.
+fn data_directory(scratch: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<TempDir>)> {
+    if let Some(directory) = scratch {
+        return Ok((directory.to_owned(), None));
+    }
+    let temporary = TempDir::with_prefix(prefix)?;
+    Ok((temporary.path().to_owned(), Some(temporary)))
 }
 
 /// Adds the fields of one JSON object to another.
@@ -289,34 +318,23 @@ fn round(value: f64, digits: i32) -> f64 {
 /// # Errors
 /// When the node can't be reached or a request fails.
 pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> Result<Exit> {
-    if let BenchVerb::Resolver(args) = verb {
-        resolver::run(args, output)?;
-        return Ok(Exit::Done);
-    }
-    if let BenchVerb::Failover(args) = verb {
-        return failover::run(args, create_cluster, output);
-    }
-    if let BenchVerb::Soak(args) = verb {
-        return soak::run(args, output);
-    }
-    block_on(async {
-        match verb {
-            BenchVerb::Append { load, size } => append::run(load, 1, *size, output).await,
-            BenchVerb::Batch { load, records, size } => {
-                append::run(load, *records, *size, output).await
-            }
-            BenchVerb::Tail(args) => tail::run(args, output).await,
-            BenchVerb::Txn { load, keys, read_values, size } => {
-                txn::run(load, *keys, read_values.then_some(*size as usize), output).await
-            }
-            BenchVerb::Audit(args) => audit::run(args, output).await,
-            BenchVerb::Pull(args) => pull::run(args, output).await,
-            BenchVerb::Backup(args) => backup::run(args, output).await,
-            BenchVerb::Table(args) => table::run(args, output).await,
-            BenchVerb::Fanout(args) => fanout::run(args, output).await,
-            // They have nodes of their own, or none, and were run above.
-            BenchVerb::Failover(_) | BenchVerb::Soak(_) | BenchVerb::Resolver(_) => Ok(()),
+    match verb {
+        BenchVerb::Append { load, size } => block_on(append::run(load, 1, *size, output)),
+        BenchVerb::Batch { load, records, size } => {
+            block_on(append::run(load, *records, *size, output))
         }
-    })?;
+        BenchVerb::Tail(args) => block_on(tail::run(args, output)),
+        BenchVerb::Txn { load, keys, read_values, size } => {
+            block_on(txn::run(load, *keys, read_values.then_some(*size as usize), output))
+        }
+        BenchVerb::Audit(args) => block_on(audit::run(args, output)),
+        BenchVerb::Pull(args) => block_on(pull::run(args, output)),
+        BenchVerb::Backup(args) => block_on(backup::run(args, output)),
+        BenchVerb::Table(args) => block_on(table::run(args, output)),
+        BenchVerb::Fanout(args) => block_on(fanout::run(args, output)),
+        BenchVerb::Resolver(args) => resolver::run(args, output),
+        BenchVerb::Failover(args) => return failover::run(args, create_cluster, output),
+        BenchVerb::Soak(args) => return soak::run(args, output),
+    }?;
     Ok(Exit::Done)
 }

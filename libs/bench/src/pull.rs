@@ -18,7 +18,7 @@ use common::{StreamId, Version};
 use serde_json::{Value, json};
 
 use super::accounts::Costs;
-use super::{Target, TargetArgs, round};
+use super::{Target, TargetArgs, close_clients, open_clients, round};
 use crate::streams::ensure_stream;
 
 /// Records of one commit while writing.
@@ -72,7 +72,7 @@ pub(super) async fn run(args: &PullArgs, output: Output) -> Result<()> {
         true => Some(restart(&mut target)?.as_secs_f64()),
         false => None,
     };
-    let handles = target.connections(args.consumers).await?;
+    let handles = open_clients(&target.connect, args.consumers).await?;
     if args.cold {
         settle(&handles[0]).await?;
     }
@@ -99,9 +99,7 @@ pub(super) async fn run(args: &PullArgs, output: Output) -> Result<()> {
             read.records, json["mb_per_s"], json["records_per_s"], json["read_amplification"]
         )
     })?;
-    for handle in handles {
-        handle.close().await;
-    }
+    close_clients(handles).await;
     target.close()
 }
 

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::accounts::Costs;
 use super::open_loop::{Board, Seen};
 use super::schedule::{Pacer, STAMP_BYTES, Schedule};
-use super::{Target, TargetArgs};
+use super::{Target, TargetArgs, close_clients, open_clients};
 use crate::streams::ensure_stream;
 
 /// How long the consumer may take for the last records.
@@ -52,7 +52,7 @@ pub(super) async fn run(args: &TailArgs, output: Output) -> Result<()> {
     ensure!(args.seconds > 0, "--seconds (0) must be at least 1");
     let target = Target::open(&args.target)?;
     for (number, rate) in (1_u64..).zip(&args.rate) {
-        let handles = target.connections(2).await?;
+        let handles = open_clients(&target.connect, 2).await?;
         let stream = ensure_stream(&handles[0], "bench/tail").await?;
         let start = handles[1].read_version().await?;
         let pull = handles[1].pull([stream], start).await?;
@@ -69,9 +69,7 @@ pub(super) async fn run(args: &TailArgs, output: Output) -> Result<()> {
                 json["consumer"]["p99_us"]
             )
         })?;
-        for handle in handles {
-            handle.close().await;
-        }
+        close_clients(handles).await;
     }
     target.close()
 }

@@ -2,9 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cli_support::output::Output;
 use client::Transaction;
 use client::async_client::Client;
@@ -12,7 +12,7 @@ use common::{Code, Prng, StreamId};
 use serde_json::json;
 use tokio::task::spawn_local;
 
-use super::{Latencies, LoadArgs, Target, extend};
+use super::{Latencies, LoadArgs, Target, close_clients, extend, open_clients};
 use crate::streams::ensure_stream;
 use crate::txn_values::Tables;
 
@@ -32,35 +32,23 @@ pub(super) async fn run(
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
         let connections = load.connections.clamp(1, *clients);
-        let handles = target.connections(connections).await?;
+        let handles = open_clients(&target.connect, connections).await?;
         let stream = ensure_stream(&handles[0], "bench/txn").await?;
         let tables = match value_bytes {
             Some(size) => Some(Rc::new(Tables::fill(&handles, keys, size).await?)),
             None => None,
         };
-        let observers = target.observers().await?;
-        let begin = Instant::now() + Duration::from_secs(load.warm_up_seconds);
-        let end = begin + Duration::from_secs(load.seconds);
-        let latencies = RefCell::new(Latencies::default());
-        let counts = Rc::new(Counts { latencies, conflicts: Cell::new(0) });
-        let callers: Vec<_> = (0..*clients)
-            .map(|caller| {
-                let client = handles[caller % handles.len()].clone();
-                let counts = Rc::clone(&counts);
-                let prng = Prng::derive(1, "bench.txn", caller as u64);
-                match tables.clone() {
-                    Some(tables) => spawn_local(tables.call(caller, prng, (begin, end), counts)),
-                    None => spawn_local(call(client, stream, keys, prng, (begin, end), counts)),
-                }
-            })
-            .collect();
-        tokio::time::sleep_until(begin.into()).await;
-        let before = observers.read().await?;
-        tokio::time::sleep_until(end.into()).await;
-        let costs = observers.read().await?.since(&before)?;
-        for caller in callers {
-            caller.await.context("a caller")??;
-        }
+        let counts = Rc::new(Counts::default());
+        let start = |caller: usize, period| {
+            let client = handles[caller % handles.len()].clone();
+            let counts = Rc::clone(&counts);
+            let prng = Prng::derive(1, "bench.txn", caller as u64);
+            match tables.clone() {
+                Some(tables) => spawn_local(tables.call(caller, prng, period, counts)),
+                None => spawn_local(call(client, stream, keys, prng, period, counts)),
+            }
+        };
+        let costs = target.measure(load, *clients, start).await?;
         if let Some(tables) = tables {
             tables.check().await?;
         }
@@ -83,9 +71,7 @@ pub(super) async fn run(
                 json["commits_per_s"], json["p50_us"], json["p99_us"], json["conflict_ratio"]
             )
         })?;
-        for handle in handles {
-            handle.close().await;
-        }
+        close_clients(handles).await;
     }
     target.close()
 }

@@ -31,6 +31,7 @@ pub use self::cluster::{ClusterSpec, CreateCluster};
 use self::history::{Found, Verdict, judge};
 use self::load::Load;
 use crate::streams::ensure_stream;
+use crate::{close_clients, data_directory, open_clients};
 
 pub(super) const HELP: &str = "Examples:\n  \
     millrace bench failover --kills 50 -o json\n  \
@@ -145,13 +146,8 @@ struct Section {
 /// # Errors
 /// When the cluster can't be run, or does not come back.
 pub(super) fn run(args: &FailoverArgs, create: CreateCluster, output: Output) -> Result<Exit> {
-    let temporary = match &args.scratch {
-        Some(_) => None,
-        None => Some(tempfile::Builder::new().prefix("millrace-failover-").tempdir()?),
-    };
-    let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
-    let directory = directory.context("no data directory")?;
-    common::durable::create_dir_all(directory)?;
+    let (directory, _temporary) = data_directory(args.scratch.as_deref(), "millrace-failover-")?;
+    common::durable::create_dir_all(&directory)?;
     let directory = directory.canonicalize()?;
     let roles: Vec<Role> =
         if args.role.contains(&Role::All) { EACH.to_vec() } else { args.role.clone() };
@@ -170,10 +166,8 @@ async fn measure(
     output: Output,
 ) -> Result<Exit> {
     cluster.whole().await?;
-    let mut clients = Vec::new();
-    for _ in 0..args.connections.min(args.clients) {
-        clients.push(cluster.connect().open().await?);
-    }
+    let count = args.connections.min(args.clients) as usize;
+    let clients = open_clients(&cluster.connect(), count).await?;
     let mut sections = Vec::new();
     for role in roles {
         sections.push(kill(args, *role, cluster, &clients).await?);
@@ -187,9 +181,7 @@ async fn measure(
         is_sound &= sum(&["lost", "doubled", "misplaced", "errors"]) == 0;
         output.print(&json, || text(&json))?;
     }
-    for client in clients {
-        client.close().await;
-    }
+    close_clients(clients).await;
     Ok(if is_sound { Exit::Done } else { Exit::No })
 }
 

@@ -29,12 +29,12 @@ use client::async_client::{Client, Pull};
 use common::{Knobs, StreamId};
 
 use self::lagging::{Backlog, Lagging};
-use self::phase::{Measured, Phase};
+use self::phase::Phase;
 use self::report::{Round, SetUp};
 use super::open_loop::Board;
 use super::schedule::STAMP_BYTES;
 use super::streams::ensure_streams;
-use super::{Target, TargetArgs, pull};
+use super::{Target, TargetArgs, close_clients, open_clients, pull};
 
 /// How long the consumers may take to be at the tail, and for the last records of a phase.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ pub(super) async fn run(args: &FanoutArgs, output: Output) -> Result<()> {
 
     let began = Instant::now();
     let board = Rc::new(RefCell::new(Board::default()));
-    let handles = target.connections(shares.len()).await?;
+    let handles = open_clients(&target.connect, shares.len()).await?;
     let pulls = pulls(&handles, &shares).await?;
     let consumers = pulls.into_iter().map(|pull| phase::consume(pull, Rc::clone(&board)));
     let consumers: Vec<_> = consumers.map(tokio::task::spawn_local).collect();
@@ -112,9 +112,7 @@ pub(super) async fn run(args: &FanoutArgs, output: Output) -> Result<()> {
     consumers.iter().for_each(tokio::task::JoinHandle::abort);
     let json = report::json(args, &set_up, &rounds);
     output.print(&json, || report::text(&json))?;
-    for handle in handles {
-        handle.close().await;
-    }
+    close_clients(handles).await;
     writer.close().await;
     target.close()
 }
@@ -165,24 +163,18 @@ async fn measure(
     backlog: &Backlog,
 ) -> Result<Vec<Round>> {
     let observers = target.observers().await?;
+    let run_phase = async |number: u64, lagging: Option<Lagging>| {
+        let phase = Phase { args, number, streams, writer, observers: &observers };
+        let measured = phase.run(board, lagging.as_ref()).await;
+        let stopped = lagging.map_or(Ok(()), Lagging::stop);
+        measured.and_then(|measured| stopped.map(|()| measured))
+    };
     let mut rounds = Vec::new();
-    let mut number = 0;
-    for _ in 0..args.rounds {
-        let mut pair = Vec::new();
-        for is_with in [false, true] {
-            number += 1;
-            let lagging = match is_with {
-                true => Some(Lagging::start(target.connect.clone(), backlog.clone())?),
-                false => None,
-            };
-            let phase = Phase { args, number, streams, writer, observers: &observers };
-            let measured = phase.run(board, lagging.as_ref()).await;
-            let stopped = lagging.map_or(Ok(()), Lagging::stop);
-            pair.push(measured?);
-            stopped?;
-        }
-        let pair: [Measured; 2] = pair.try_into().ok().expect("two phases were run");
-        rounds.push(Round::from(pair));
+    for round in 0..args.rounds {
+        let without = run_phase(2 * round + 1, None).await?;
+        let lagging = Lagging::start(target.connect.clone(), backlog.clone())?;
+        let with = run_phase(2 * round + 2, Some(lagging)).await?;
+        rounds.push(Round { without, with });
     }
     ensure!(!rounds.is_empty(), "no round was run");
     Ok(rounds)

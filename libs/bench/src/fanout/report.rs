@@ -21,14 +21,8 @@ pub(super) struct SetUp {
 
 /// Two phases that followed one another.
 pub(super) struct Round {
-    without: Measured,
-    with: Measured,
-}
-
-impl From<[Measured; 2]> for Round {
-    fn from([without, with]: [Measured; 2]) -> Self {
-        Self { without, with }
-    }
+    pub(super) without: Measured,
+    pub(super) with: Measured,
 }
 
 impl Round {

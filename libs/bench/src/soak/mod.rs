@@ -38,6 +38,7 @@ use self::load::{Ledger, REST, Writer};
 use self::node::Soaked;
 use super::schedule::stamped;
 use super::streams::ensure_streams;
+use super::{data_directory, open_clients};
 
 pub(super) const HELP: &str = "Examples:\n  \
     millrace bench soak -o json\n  \
@@ -107,19 +108,14 @@ impl SoakArgs {
 /// # Errors
 /// When the node does not start, or start again.
 pub(super) fn run(args: &SoakArgs, output: Output) -> Result<Exit> {
-    let temporary = match &args.scratch {
-        Some(_) => None,
-        None => Some(tempfile::Builder::new().prefix("millrace-soak-").tempdir()?),
-    };
-    let directory = args.scratch.as_deref().or(temporary.as_ref().map(tempfile::TempDir::path));
-    let directory = directory.context("no data directory")?;
-    common::durable::create_dir_all(directory)?;
-    if std::fs::read_dir(directory)?.next().is_some() {
+    let (directory, _temporary) = data_directory(args.scratch.as_deref(), "millrace-soak-")?;
+    common::durable::create_dir_all(&directory)?;
+    if std::fs::read_dir(&directory)?.next().is_some() {
         return Err(Failure::usage("the --scratch directory must be empty").into());
     }
     block_on(async {
-        let mut node = Soaked::start(directory, &args.knobs)?;
-        let soaked = soak(args, directory, &mut node).await?;
+        let mut node = Soaked::start(&directory, &args.knobs)?;
+        let soaked = soak(args, &directory, &mut node).await?;
         let watch = Rc::clone(&node.watch);
         node.stop()?;
         let json = report::json(args, &soaked, &watch.borrow());
@@ -211,10 +207,7 @@ async fn writers(
     streams: &Rc<[StreamId]>,
     (ledger, is_over): (&Rc<RefCell<Ledger>>, &Rc<Cell<bool>>),
 ) -> Result<Vec<JoinHandle<()>>> {
-    let mut clients = Vec::new();
-    for _ in 0..WRITER_CONNECTIONS {
-        clients.push(connect.open().await?);
-    }
+    let clients = open_clients(connect, WRITER_CONNECTIONS).await?;
     let interval = Duration::from_secs_f64(args.writers as f64 / args.rate as f64);
     let writers = (0..args.writers).zip(clients.iter().cycle()).map(|(number, client)| {
         let writer = Writer {
