@@ -5,7 +5,9 @@ use std::rc::Rc;
 
 use client::session::{CallId, Completion, Session};
 use common::wire::Envelope;
-use common::{Cx, Endpoint, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, Time, Timer};
+use common::{
+    Cx, Endpoint, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, StreamId, Time, Timer,
+};
 
 use super::consumer::Consumer;
 use super::writer::Writer;
@@ -28,7 +30,6 @@ const ROUNDS_MAX: u32 = 1_000;
 /// A client machine and its application.
 #[derive(Debug)]
 pub struct Actor {
-    session: Session,
     io: Io,
     writer: Option<Writer>,
     consumer: Option<Consumer>,
@@ -41,6 +42,7 @@ pub struct Actor {
 /// What writer and consumer use of the process.
 #[derive(Debug)]
 pub(super) struct Io {
+    pub(super) session: Session,
     pub(super) me: Peer,
     pub(super) shared: SharedHandle,
     pub(super) rng: Prng,
@@ -83,6 +85,15 @@ impl Io {
             self.told_open = Some(self.open_of_writer);
             self.shared.borrow_mut().open_calls.insert(self.me.node, self.open_of_writer);
         }
+    }
+
+    /// The streams that have been created.
+    pub(super) fn streams(&self) -> Vec<StreamId> {
+        self.shared.borrow().streams.iter().copied().flatten().collect()
+    }
+
+    pub(super) fn accounts(&self) -> StreamId {
+        self.shared.borrow().streams[0].expect("operations begin with all streams")
     }
 
     pub(super) fn observe(&mut self, observation: Observation) {
@@ -148,6 +159,7 @@ impl Actor {
         let user = shared.borrow().test.clone().map(|of| harness::Host::new(of, me.node, now, rng));
         let is_consumer = has_workload && !is_writer && me.node != AUDITOR && user.is_none();
         let io = Io {
+            session: Session::new(me.endpoint(Role::Client)),
             me,
             shared: shared.clone(),
             rng: Prng::new(rng.next()),
@@ -160,7 +172,6 @@ impl Actor {
             told_open: None,
         };
         Self {
-            session: Session::new(me.endpoint(Role::Client)),
             io,
             writer: (is_writer && application.is_none()).then(Writer::default),
             consumer: is_consumer.then(Consumer::default),
@@ -186,17 +197,17 @@ impl Actor {
         run(self, &mut cx);
         #[cfg(feature = "kafka")]
         if let Some(gateway) = &mut self.gateway {
-            gateway.run(&mut cx, &mut self.session);
+            gateway.run(&mut cx, &mut self.io.session);
         }
         if let Some(tasks) = &mut self.application {
-            tasks.run(&mut cx, &mut self.session, || ());
+            tasks.run(&mut cx, &mut self.io.session, || ());
         }
         if let Some(user) = &mut self.user {
-            user.run(&mut cx, &mut self.session);
+            user.run(&mut cx, &mut self.io.session);
         }
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "answers that lead to calls without end");
-            let answers: Vec<Completion> = self.session.drain().collect();
+            let answers: Vec<Completion> = self.io.session.drain().collect();
             if answers.is_empty() {
                 break;
             }
@@ -207,7 +218,8 @@ impl Actor {
         // What the application asked for comes first.
         step.out.append(&mut self.io.effects);
         for output in out.drain(..) {
-            let effect = session_effect(&self.session, self.io.me.endpoint(Role::Client), output);
+            let effect =
+                session_effect(&self.io.session, self.io.me.endpoint(Role::Client), output);
             step.out.push(effect);
         }
         self.io.outputs = out;
@@ -219,11 +231,11 @@ impl Actor {
             None => self.io.broken(format!("{call:?} was answered twice: {result:?}")),
             Some(Caller::Writer) => {
                 let writer = self.writer.as_mut().expect("its call");
-                writer.answered(cx, &mut self.session, &mut self.io, call, result);
+                writer.answered(cx, &mut self.io, call, result);
             }
             Some(Caller::Consumer) => {
                 let consumer = self.consumer.as_mut().expect("its call");
-                consumer.answered(cx, &mut self.session, &mut self.io, result);
+                consumer.answered(cx, &mut self.io, result);
             }
         }
     }
@@ -246,19 +258,19 @@ impl Actor {
         match timer {
             WORK => {
                 if let Some(writer) = &mut self.writer {
-                    writer.work(cx, &mut self.session, &mut self.io);
+                    writer.work(cx, &mut self.io);
                 }
             }
             REST => {
                 if let Some(consumer) = &mut self.consumer {
-                    consumer.work(cx, &mut self.session, &mut self.io);
+                    consumer.work(cx, &mut self.io);
                 }
             }
             timer if timer == WAKE.timer => {}
             Timer(number) if number >= REDIAL => {
                 self.io.effects.push(Effect::Dial(NodeId(u64::from(number - REDIAL))));
             }
-            timer => self.session.step(cx, Event::Timer(timer)),
+            timer => self.io.session.step(cx, Event::Timer(timer)),
         }
     }
 }
@@ -269,18 +281,18 @@ impl Process for Actor {
         self.with_session(step, |actor, cx| match input {
             Input::Boot => actor.begin(now),
             Input::Connected { node, me } => {
-                actor.session.connected(cx, node, me.endpoint(Role::Client));
+                actor.io.session.connected(cx, node, me.endpoint(Role::Client));
                 // Some connections lead to an earlier release, as during an upgrade.
                 if actor.writer.is_some()
                     && actor.io.shared.borrow().has_batches_and_jobs()
                     && !me.incarnation.0.is_multiple_of(4)
                 {
-                    actor.session.set_protocol(node.node, common::wire::PROTOCOL);
+                    actor.io.session.set_protocol(node.node, common::wire::PROTOCOL);
                 }
             }
             Input::DialFailed(node) => actor.redial(now, node),
             Input::PeerDown(peer) => {
-                actor.session.step(cx, Event::PeerDown(peer));
+                actor.io.session.step(cx, Event::PeerDown(peer));
                 actor.redial(now, peer.node);
             }
             Input::Message(envelope) => {
@@ -289,8 +301,8 @@ impl Process for Actor {
                 }
                 let Envelope { from, to, epoch, message } = *envelope;
                 // What is addressed to an earlier connection is dropped.
-                if to.incarnation == actor.session.me_at(from.node).incarnation {
-                    actor.session.step(cx, Event::Message { from, epoch, message });
+                if to.incarnation == actor.io.session.me_at(from.node).incarnation {
+                    actor.io.session.step(cx, Event::Message { from, epoch, message });
                 }
             }
             Input::Timer(key) => actor.woken(cx, key.timer),
@@ -299,7 +311,7 @@ impl Process for Actor {
     }
 
     fn check(&self) {
-        self.session.check();
+        self.io.session.check();
     }
 
     fn line(&self) -> String {
@@ -307,8 +319,8 @@ impl Process for Actor {
             "client {:?}: {} open calls, serving {}, view {:?}",
             self.io.me,
             self.io.open.len(),
-            self.session.is_serving(),
-            self.session.view().map(|view| (view.epoch, view.proxies.len()))
+            self.io.session.is_serving(),
+            self.io.session.view().map(|view| (view.epoch, view.proxies.len()))
         )
     }
 }

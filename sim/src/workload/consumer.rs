@@ -1,7 +1,7 @@
 //! A consumer: follows all streams from its durable cursor, and folds the accounts at every version. Now and
 //! then it pulls the same a second time, through a filter.
 
-use client::session::{Answer, PullFrom, Pulled, PullerId, Session};
+use client::session::{Answer, PullFrom, Pulled, PullerId};
 use client::{Batch, Block, Error};
 use common::record::{Op, Record};
 use common::{Code, Cx, StreamId};
@@ -26,25 +26,25 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn work(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    pub(super) fn work(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         if self.is_waiting {
             return;
         }
-        let Some(puller) = self.puller.or_else(|| self.subscribe(cx, session, io)) else {
+        let Some(puller) = self.puller.or_else(|| self.subscribe(cx, io)) else {
             return rest(cx, io, RETRY_US);
         };
         self.puller = Some(puller);
         if self.filtered_reader.is_none() && io.rng.chance(1, 8) {
-            self.open_filtered_reader(cx, session, io);
+            self.open_filtered_reader(cx, io);
         }
         self.is_waiting = true;
         let call = io.call(Caller::Consumer);
         // At the end of a run only what is committed matters, not what is written next.
         let want = io.shared.borrow().want;
-        session.pull(cx, call, puller, want);
+        io.session.pull(cx, call, puller, want);
     }
 
-    fn subscribe(&self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) -> Option<PullerId> {
+    fn subscribe(&self, cx: &mut Cx<'_>, io: &mut Io) -> Option<PullerId> {
         let (streams, after) = {
             let mut shared = io.shared.borrow_mut();
             let mut streams: Vec<StreamId> =
@@ -53,7 +53,7 @@ impl Consumer {
             (streams, shared.cursors.entry(id(io)).or_default().through)
         };
         let from = PullFrom::after(streams.clone(), after);
-        match session.open_puller(cx, from) {
+        match io.session.open_puller(cx, from) {
             Ok(puller) => {
                 io.observe(Observation::Subscribed { consumer: id(io), streams, after });
                 Some(puller)
@@ -65,17 +65,11 @@ impl Consumer {
         }
     }
 
-    pub(super) fn answered(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        result: Result<Answer, Error>,
-    ) {
+    pub(super) fn answered(&mut self, cx: &mut Cx<'_>, io: &mut Io, result: Result<Answer, Error>) {
         self.is_waiting = false;
         if core::mem::take(&mut self.is_filtering) {
-            self.filtered(cx, session, io, result);
-            return self.go_on(cx, session, io);
+            self.filtered(cx, io, result);
+            return self.go_on(cx, io);
         }
         match result {
             Ok(Answer::Pulled(pulled)) => {
@@ -86,30 +80,26 @@ impl Consumer {
                     .as_mut()
                     .is_some_and(|filtered_reader| filtered_reader.expect(&pulled).is_err())
                 {
-                    self.close_filtered_reader(cx, session);
+                    self.close_filtered_reader(cx, io);
                 }
             }
             Ok(other) => io.broken(format!("a pull was answered with {other:?}")),
             Err(error) => {
-                let fine =
-                    [Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas, Code::Overloaded];
-                // Where something is harmed, damage is only a matter of time.
-                let is_rot = error.code() == Code::Corrupt && io.shared.borrow().may_rot;
-                if !fine.contains(&error.code()) && !error.is_retryable() && !is_rot {
+                if !is_expected(io, &error) {
                     io.broken(format!("{:?}: {error}", id(io)));
                 }
                 if let Some(puller) = self.puller.take() {
-                    session.close_puller(cx, puller);
+                    io.session.close_puller(cx, puller);
                 }
-                self.close_filtered_reader(cx, session);
+                self.close_filtered_reader(cx, io);
                 return rest(cx, io, RETRY_US);
             }
         }
-        self.go_on(cx, session, io);
+        self.go_on(cx, io);
     }
 
     /// Lets the filtered reader catch up, then pulls again after a rest.
-    fn go_on(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn go_on(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let is_stopping = io.shared.borrow().is_stopping;
         if let Some(filtered_reader) = self
             .filtered_reader
@@ -118,19 +108,20 @@ impl Consumer {
         {
             if let Some(want) = filtered_reader.is_behind() {
                 (self.is_waiting, self.is_filtering) = (true, true);
-                return session.pull(cx, io.call(Caller::Consumer), filtered_reader.puller, want);
+                let call = io.call(Caller::Consumer);
+                return io.session.pull(cx, call, filtered_reader.puller, want);
             }
             if let Some(flaw) = filtered_reader.judge() {
                 io.broken(format!("{:?} filters: {flaw}", id(io)));
             }
             // Another one comes, with another filter.
             if io.rng.chance(1, 16) {
-                self.close_filtered_reader(cx, session);
+                self.close_filtered_reader(cx, io);
             }
         }
         let rest_us = if is_stopping { 0 } else { io.shared.borrow().mix.consumer_rest_us };
         match rest_us {
-            0 => self.work(cx, session, io),
+            0 => self.work(cx, io),
             rest_us => {
                 let wait = io.rng.below(rest_us) + 1;
                 rest(cx, io, wait);
@@ -138,31 +129,22 @@ impl Consumer {
         }
     }
 
-    fn open_filtered_reader(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
-        let (streams, after) = {
-            let shared = io.shared.borrow();
-            let streams: Vec<StreamId> = shared.streams.iter().copied().flatten().collect();
-            (streams, shared.cursors[&id(io)].through)
-        };
-        match FilteredReader::open(cx, session, &mut io.rng, streams, after) {
+    fn open_filtered_reader(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        let streams = io.streams();
+        let after = io.shared.borrow().cursors[&id(io)].through;
+        match FilteredReader::open(cx, &mut io.session, &mut io.rng, streams, after) {
             Ok(filtered_reader) => self.filtered_reader = Some(filtered_reader),
             Err(error) => io.broken(format!("{:?} can't filter: {error}", id(io))),
         }
     }
 
-    fn close_filtered_reader(&mut self, cx: &mut Cx<'_>, session: &mut Session) {
+    fn close_filtered_reader(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         if let Some(filtered_reader) = self.filtered_reader.take() {
-            session.close_puller(cx, filtered_reader.puller);
+            io.session.close_puller(cx, filtered_reader.puller);
         }
     }
 
-    fn filtered(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        result: Result<Answer, Error>,
-    ) {
+    fn filtered(&mut self, cx: &mut Cx<'_>, io: &mut Io, result: Result<Answer, Error>) {
         let filtered_reader = self.filtered_reader.as_mut().expect("its pull was answered");
         let error = match result {
             Ok(Answer::Pulled(pulled)) => match filtered_reader.find(&pulled) {
@@ -173,18 +155,10 @@ impl Consumer {
             Err(error) => error,
         };
         // Others may trim what the whole pull has behind it.
-        let fine = [
-            Code::TimedOut,
-            Code::Recovering,
-            Code::NotEnoughReplicas,
-            Code::Overloaded,
-            Code::Trimmed,
-        ];
-        let is_rot = error.code() == Code::Corrupt && io.shared.borrow().may_rot;
-        if !fine.contains(&error.code()) && !error.is_retryable() && !is_rot {
+        if !is_expected(io, &error) && error.code() != Code::Trimmed {
             io.broken(format!("{:?} filters: {error}", id(io)));
         }
-        self.close_filtered_reader(cx, session);
+        self.close_filtered_reader(cx, io);
     }
 
     fn pulled(&self, io: &mut Io, pulled: &Pulled) {
@@ -205,6 +179,14 @@ impl Consumer {
         }
         flaws.into_iter().for_each(|flaw| io.broken(flaw));
     }
+}
+
+/// Whether a fault can make a pull fail with this error.
+fn is_expected(io: &Io, error: &Error) -> bool {
+    let transient = [Code::TimedOut, Code::Recovering, Code::NotEnoughReplicas, Code::Overloaded];
+    // Where something is harmed, damage is only a matter of time.
+    let is_corruption = error.code() == Code::Corrupt && io.shared.borrow().may_rot;
+    transient.contains(&error.code()) || error.is_retryable() || is_corruption
 }
 
 const fn id(io: &Io) -> ConsumerId {

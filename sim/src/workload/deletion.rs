@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use client::session::{Answer, PullFrom, PullerId, Session};
+use client::session::{Answer, PullFrom, PullerId};
 use client::{Error, Transaction};
 use common::{Code, Cx, Offset, Prng, StreamId, Version};
 
@@ -55,22 +55,21 @@ pub(super) fn share(io: &Io) -> u64 {
 }
 
 impl Writer {
-    pub(super) fn begin_deletion(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    pub(super) fn begin_deletion(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let deleted = io.shared.borrow().deletions.last_deleted;
-        self.call_deleting(cx, session, io, Deleting::Resolve(deleted));
+        self.call_deleting(cx, io, Deleting::Resolve(deleted));
     }
 
-    pub(super) fn write_to_deleted(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    pub(super) fn write_to_deleted(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let Some(stream) = io.shared.borrow().deletions.last_deleted else { return };
         if self.tried_deleted.replace(stream) != Some(stream) {
-            self.call_deleting(cx, session, io, Deleting::AppendAfter(stream));
+            self.call_deleting(cx, io, Deleting::AppendAfter(stream));
         }
     }
 
     pub(super) fn continue_deletion(
         &mut self,
         cx: &mut Cx<'_>,
-        session: &mut Session,
         io: &mut Io,
         step: Deleting,
         result: Result<Answer, Error>,
@@ -90,12 +89,12 @@ impl Writer {
             (Deleting::Append(stream), Ok(Answer::Committed(committed)))
                 if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO) =>
             {
-                self.read_from_end(cx, session, io, stream, committed.position.version);
+                self.read_from_end(cx, io, stream, committed.position.version);
                 Deleting::Delete(stream)
             }
             (Deleting::Delete(stream), Ok(Answer::Retained)) => {
                 io.shared.borrow_mut().deletions.last_deleted = Some(stream);
-                self.write_to_deleted(cx, session, io);
+                self.write_to_deleted(cx, io);
                 Deleting::ReadVersion(stream)
             }
             (Deleting::ReadVersion(stream), Ok(Answer::ReadVersion(version))) => {
@@ -124,11 +123,11 @@ impl Writer {
             }
             (Deleting::Read(puller), Err(error)) if is_expected(&error) => {
                 self.reader = None;
-                return session.close_puller(cx, puller);
+                return io.session.close_puller(cx, puller);
             }
             (Deleting::Delete(stream), Err(error)) if is_expected(&error) => {
                 if let Some(reader) = self.reader.take_if(|reader| reader.stream == stream) {
-                    session.close_puller(cx, reader.puller);
+                    io.session.close_puller(cx, reader.puller);
                 }
                 return;
             }
@@ -138,47 +137,34 @@ impl Writer {
             }
         };
         if !io.shared.borrow().is_stopping {
-            self.call_deleting(cx, session, io, next);
+            self.call_deleting(cx, io, next);
         }
     }
 
-    fn read_from_end(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        stream: StreamId,
-        end: Version,
-    ) {
+    fn read_from_end(&mut self, cx: &mut Cx<'_>, io: &mut Io, stream: StreamId, end: Version) {
         if self.reader.is_none()
             && let Ok(puller) =
-                session.open_puller(cx, PullFrom::after(vec![stream], end).until_deleted())
+                io.session.open_puller(cx, PullFrom::after(vec![stream], end).until_deleted())
         {
             self.reader = Some(Reader { puller, stream, deleted_by: None });
-            self.call_deleting(cx, session, io, Deleting::Read(puller));
+            self.call_deleting(cx, io, Deleting::Read(puller));
         }
     }
 
-    fn call_deleting(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        step: Deleting,
-    ) {
+    fn call_deleting(&mut self, cx: &mut Cx<'_>, io: &mut Io, step: Deleting) {
         let call = self.start(io, Doing::Delete(step));
         match step {
             Deleting::Resolve(_) | Deleting::ReadCatalog(..) => {
-                session.resolve_stream(cx, call, NAME)
+                io.session.resolve_stream(cx, call, NAME)
             }
-            Deleting::Read(puller) => session.pull(cx, call, puller, Version::ZERO),
-            Deleting::ReadVersion(_) => session.read_version(cx, call),
-            Deleting::Create => session.create_stream(cx, call, NAME),
-            Deleting::Delete(stream) => session.delete_streams(cx, call, vec![stream]),
+            Deleting::Read(puller) => io.session.pull(cx, call, puller, Version::ZERO),
+            Deleting::ReadVersion(_) => io.session.read_version(cx, call),
+            Deleting::Create => io.session.create_stream(cx, call, NAME),
+            Deleting::Delete(stream) => io.session.delete_streams(cx, call, vec![stream]),
             Deleting::Append(stream) | Deleting::AppendAfter(stream) => {
                 let mut transaction = Transaction::new();
                 transaction.append(stream, "x");
-                session.commit(cx, call, transaction);
+                io.session.commit(cx, call, transaction);
             }
         }
     }

@@ -9,7 +9,7 @@
 use core::time::Duration;
 
 use client::Error;
-use client::session::{Answer, CursorStart, NewCursor, Session};
+use client::session::{Answer, CursorStart, NewCursor};
 use common::retention::{Expiry, Policy, Retention};
 use common::{Code, Cx, StreamId, Version};
 
@@ -65,12 +65,9 @@ pub(super) enum Keeping {
 }
 
 impl Writer {
-    pub(super) fn keep(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
-        let streams: Vec<StreamId> = {
-            let shared = io.shared.borrow();
-            // The others are trimmed by hand, without anybody who holds that up.
-            shared.streams.iter().copied().flatten().skip(1).step_by(2).collect()
-        };
+    pub(super) fn keep(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        // The others are trimmed by hand, without anybody who holds that up.
+        let streams: Vec<StreamId> = io.streams().into_iter().skip(1).step_by(2).collect();
         let stream = *io.rng.pick(&streams);
         let (is_guarded, mut names) = {
             let shared = io.shared.borrow();
@@ -83,22 +80,23 @@ impl Writer {
         let is_age_only = io.shared.borrow().seed.is_multiple_of(3);
         if is_age_only && !io.shared.borrow().expiry.age_only.contains(&stream) {
             let call = self.start(io, Doing::Keep(Keeping::FixedPolicy(stream)));
-            return session.set_policy(cx, call, stream, Policy { age_ms: FIXED_AGE_MS, bytes: 0 });
+            let policy = Policy { age_ms: FIXED_AGE_MS, bytes: 0 };
+            return io.session.set_policy(cx, call, stream, policy);
         }
         if !is_guarded {
             let start = CursorStart::Oldest;
             let (name, lease_ms) = (GUARD.to_owned(), io.rng.below(LEASE_MS_MAX));
             let new = NewCursor { stream, name, start, lease_ms, expiry: Expiry::Hold };
-            return self.create_cursor(cx, session, io, new);
+            return self.create_cursor(cx, io, new);
         }
         match io.rng.below(20) {
             0..8 => {
                 let name = io.rng.pick(&names).clone();
-                self.advance_cursor(cx, session, io, stream, name);
+                self.advance_cursor(cx, io, stream, name);
             }
             8..12 => {
                 let call = self.start(io, Doing::Keep(Keeping::Measure(stream)));
-                session.read_version(cx, call);
+                io.session.read_version(cx, call);
             }
             12..14 if names.len() <= CURSORS_MAX => {
                 let number = io.rng.next();
@@ -111,7 +109,7 @@ impl Writer {
                 let expiry = *io.rng.pick(&[Expiry::Hold, Expiry::Drop]);
                 let name = format!("cursor-{number:016x}");
                 let new = NewCursor { stream, name, start, lease_ms, expiry };
-                self.create_cursor(cx, session, io, new);
+                self.create_cursor(cx, io, new);
             }
             12..17 if names.len() > 1 => {
                 names.retain(|name| name != GUARD);
@@ -120,17 +118,17 @@ impl Writer {
                 io.shared.borrow_mut().retained.entry(key).or_default().is_live = false;
                 io.observe(Observation::AskedCursorDrop { stream, name: name.clone() });
                 let call = self.start(io, Doing::Keep(Keeping::Drop));
-                session.drop_cursor(cx, call, stream, &name);
+                io.session.drop_cursor(cx, call, stream, &name);
             }
             12..18 if !is_age_only => {
                 let mut bound = |max| io.rng.below(2) * io.rng.between(1, max);
                 let policy = Policy { age_ms: bound(LEASE_MS_MAX), bytes: bound(20_000) };
                 let call = self.start(io, Doing::Keep(Keeping::Policy));
-                session.set_policy(cx, call, stream, policy);
+                io.session.set_policy(cx, call, stream, policy);
             }
             18 => {
                 let call = self.start(io, Doing::Keep(Keeping::Tidy));
-                session.tidy_retention(cx, call);
+                io.session.tidy_retention(cx, call);
             }
             _ => {
                 let expected = {
@@ -140,33 +138,20 @@ impl Writer {
                         .collect()
                 };
                 let call = self.start(io, Doing::Keep(Keeping::List(expected)));
-                session.list_retention(cx, call);
+                io.session.list_retention(cx, call);
             }
         }
     }
 
-    fn create_cursor(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        new: NewCursor,
-    ) {
+    fn create_cursor(&mut self, cx: &mut Cx<'_>, io: &mut Io, new: NewCursor) {
         let may_expire = new.lease_ms > 0 && new.expiry == Expiry::Drop;
         let (stream, name) = (new.stream, new.name.clone());
         let asked = io.shared.borrow().expiry.now;
         let call = self.start(io, Doing::Keep(Keeping::Create { stream, name, may_expire, asked }));
-        session.create_cursor(cx, call, new);
+        io.session.create_cursor(cx, call, new);
     }
 
-    fn advance_cursor(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        stream: StreamId,
-        name: String,
-    ) {
+    fn advance_cursor(&mut self, cx: &mut Cx<'_>, io: &mut Io, stream: StreamId, name: String) {
         let through = io.shared.borrow().consumed();
         if name == GUARD {
             io.observe(Observation::AskedTrim { stream, through });
@@ -175,13 +160,12 @@ impl Writer {
         let asked = io.shared.borrow().expiry.now;
         let doing = Keeping::Advance { stream, name: name.clone(), through, asked };
         let call = self.start(io, Doing::Keep(doing));
-        session.advance_cursor(cx, call, stream, &name, through);
+        io.session.advance_cursor(cx, call, stream, &name, through);
     }
 
     pub(super) fn kept(
         &mut self,
         cx: &mut Cx<'_>,
-        session: &mut Session,
         io: &mut Io,
         keeping: Keeping,
         result: Result<Answer, Error>,
@@ -218,7 +202,7 @@ impl Writer {
                 self.ages.observe(cx.now, version);
                 let call = self.start(io, Doing::Keep(Keeping::Enforce(stream)));
                 let ages = self.ages.clone().into();
-                session.enforce_retention_measured(cx, call, stream, ages, Duration::MAX);
+                io.session.enforce_retention_measured(cx, call, stream, ages, Duration::MAX);
             }
             (Keeping::Enforce(stream), Ok(Answer::Enforced(enforced))) => {
                 let violation = io.shared.borrow().expiry.violation(stream, &enforced);
@@ -228,11 +212,7 @@ impl Writer {
             }
             (Keeping::List(expected), Ok(Answer::Retention(all))) => check_list(io, expected, &all),
             (Keeping::Advance { stream, name, .. }, Err(error)) => {
-                let must_stay = {
-                    let shared = io.shared.borrow();
-                    shared.retained.get(&(stream, name.clone())).is_some_and(Known::must_stay)
-                };
-                let is_lost = error.code() == Code::UnknownCursor && must_stay;
+                let is_lost = error.code() == Code::UnknownCursor && must_stay(io, stream, &name);
                 if is_lost || error.code() == Code::FutureVersion {
                     io.broken(format!("{name} of {stream}: {error}"));
                 }
@@ -253,6 +233,10 @@ impl Known {
     }
 }
 
+fn must_stay(io: &Io, stream: StreamId, name: &str) -> bool {
+    io.shared.borrow().retained.get(&(stream, name.to_owned())).is_some_and(Known::must_stay)
+}
+
 fn created(io: &Io, stream: StreamId, name: String, through: Version, may_expire: bool) {
     let mut shared = io.shared.borrow_mut();
     let known = shared.retained.entry((stream, name)).or_default();
@@ -268,13 +252,9 @@ fn check_list(
     all: &[(StreamId, Retention)],
 ) {
     for (stream, name, through) in expected {
-        let is_dropped = {
-            let shared = io.shared.borrow();
-            !shared.retained.get(&(stream, name.clone())).is_some_and(Known::must_stay)
-        };
         let entry = all.iter().find(|(at, _)| *at == stream);
         let found = entry.and_then(|(_, retention)| retention.cursors.get(&name));
-        if !is_dropped && found.is_none_or(|cursor| cursor.through < through) {
+        if must_stay(io, stream, &name) && found.is_none_or(|cursor| cursor.through < through) {
             io.broken(format!("{name} of {stream} is {found:?}, and was at {through}"));
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::Error;
 use client::View;
-use client::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId, Session};
+use client::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId};
 use common::ages::VersionAges;
 use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
@@ -89,7 +89,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn work(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    pub(super) fn work(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let (is_stopping, has_streams, mix) = {
             let shared = io.shared.borrow();
             (shared.is_stopping, shared.has_streams(), shared.mix.clone())
@@ -97,19 +97,19 @@ impl Writer {
         let wait = io.rng.below(2 * mix.think_us) + 1;
         io.wake(Caller::Writer, cx.now.plus(core::time::Duration::from_micros(wait)));
         if !has_streams {
-            return self.find_streams(cx, session, io);
+            return self.find_streams(cx, io);
         }
-        self.resubmit(cx, session, io);
+        self.resubmit(cx, io);
         if is_stopping {
             self.waiting.clear();
             return;
         }
-        self.write_to_deleted(cx, session, io);
+        self.write_to_deleted(cx, io);
         if (self.doing.len() as u64) < mix.calls_max {
             let own = io.shared.borrow_mut().begin_operation(io.me.node);
             if let Some(own) = own {
                 let common = core::mem::replace(&mut io.rng, own);
-                self.operate(cx, session, io, &mix);
+                self.operate(cx, io, &mix);
                 io.rng = common;
             }
         }
@@ -121,7 +121,7 @@ impl Writer {
         call
     }
 
-    fn find_streams(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn find_streams(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let missing: Vec<usize> = {
             let shared = io.shared.borrow();
             let all = shared.streams.iter().enumerate();
@@ -130,13 +130,13 @@ impl Writer {
         for place in missing {
             if self.finding.insert(place) {
                 let call = self.start(io, Doing::Create(place));
-                session.create_stream(cx, call, &stream_name(place));
+                io.session.create_stream(cx, call, &stream_name(place));
             }
         }
     }
 
     /// What an earlier life of this client left open is tried again under its own name.
-    fn resubmit(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn resubmit(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         if core::mem::replace(&mut self.has_resubmitted, true) {
             return;
         }
@@ -146,22 +146,22 @@ impl Writer {
         };
         // Which of them the log remembers shows only at a fresh read version.
         if has_left {
-            self.read_then(cx, session, io, Next::Resubmit);
+            self.read_then(cx, io, Next::Resubmit);
         }
     }
 
-    fn resubmit_remembered(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn resubmit_remembered(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let left: Vec<Plan> = {
             let shared = io.shared.borrow();
             let mine = shared.unsettled.get(&io.me.node).into_iter().flat_map(BTreeMap::values);
             mine.filter(|left| left.is_remembered(&shared)).map(|left| left.plan.clone()).collect()
         };
         for plan in left {
-            self.submit(cx, session, io, plan);
+            self.submit(cx, io, plan);
         }
     }
 
-    fn operate(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, mix: &Mix) {
+    fn operate(&mut self, cx: &mut Cx<'_>, io: &mut Io, mix: &Mix) {
         let shares = [
             mix.append,
             mix.transfer,
@@ -189,72 +189,72 @@ impl Writer {
             None => true,
         });
         match choice {
-            Some(1) => self.read_then(cx, session, io, Next::Transfer),
-            Some(2) => self.read_then(cx, session, io, Next::Points),
-            Some(3) => self.read_then(cx, session, io, Next::Ranges),
+            Some(1) => self.read_then(cx, io, Next::Transfer),
+            Some(2) => self.read_then(cx, io, Next::Points),
+            Some(3) => self.read_then(cx, io, Next::Ranges),
             Some(4) => {
                 let mut plan = events(io, mix);
                 plan.naming = next_id(io);
-                self.submit(cx, session, io, plan.clone());
-                self.submit(cx, session, io, plan);
+                self.submit(cx, io, plan.clone());
+                self.submit(cx, io, plan);
             }
             Some(5) => {
                 let mut plan = events(io, mix);
                 plan.naming = Naming::None;
-                self.submit(cx, session, io, plan);
+                self.submit(cx, io, plan);
             }
             Some(6) => {
                 let version = self.newest_read.minus_saturating(io.rng.below(ANCIENT_VERSIONS));
                 let plan = points(io, mix, version);
-                self.submit(cx, session, io, plan);
+                self.submit(cx, io, plan);
             }
-            Some(7) => self.read_then(cx, session, io, Next::Nothing),
+            Some(7) => self.read_then(cx, io, Next::Nothing),
             Some(8) => {
-                let streams = user_streams(io);
+                let streams = io.streams();
                 self.reads_asked += 1;
                 let number = self.reads_asked;
-                let epoch = known_epoch(session);
+                let epoch = known_epoch(io);
                 io.observe(Observation::AskedDescription { epoch, number });
                 let call = self.start(io, Doing::Describe(number));
-                session.describe(cx, call, streams);
+                io.session.describe(cx, call, streams);
             }
-            Some(9) => self.trim(cx, session, io),
-            Some(10) => self.run_lane(cx, session, io, mix),
+            Some(9) => self.trim(cx, io),
+            Some(10) => self.run_lane(cx, io, mix),
             Some(11) => {
                 let ahead = io.rng.between(FUTURE_VERSIONS_MIN, 20 * FUTURE_VERSIONS_MIN);
                 let plan = points(io, mix, self.newest_read.plus(ahead));
-                self.submit(cx, session, io, plan);
+                self.submit(cx, io, plan);
             }
-            Some(12) => self.read_then(cx, session, io, Next::Skew),
-            Some(13) => self.read_then(cx, session, io, Next::List),
-            Some(14) => self.keep(cx, session, io),
-            Some(15) => self.begin_deletion(cx, session, io),
+            Some(12) => self.read_then(cx, io, Next::Skew),
+            Some(13) => self.read_then(cx, io, Next::List),
+            Some(14) => self.keep(cx, io),
+            Some(15) => self.begin_deletion(cx, io),
             _ if io.shared.borrow().has_batches_and_jobs() && io.rng.chance(1, 2) => {
-                self.append_burst(cx, session, io, mix)
+                self.append_burst(cx, io, mix)
             }
             _ => {
                 let mut plan = events(io, mix);
                 if io.rng.chance(1, 2) {
                     plan.naming = next_id(io);
                 }
-                self.submit(cx, session, io, plan);
+                self.submit(cx, io, plan);
             }
         }
     }
 
     /// Appends that the session may send as a batch.
-    fn append_burst(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, mix: &Mix) {
-        session.begin_burst();
+    fn append_burst(&mut self, cx: &mut Cx<'_>, io: &mut Io, mix: &Mix) {
+        io.session.begin_burst();
         for _ in 0..io.rng.between(2, 4) {
             let plan = events(io, mix);
-            self.submit(cx, session, io, plan);
+            self.submit(cx, io, plan);
         }
-        session.end_burst(cx);
+        io.session.end_burst(cx);
     }
 
     /// A few transactions in order, pipelined; sometimes one of them reads at a version that is too old.
-    fn run_lane(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, mix: &Mix) {
-        let Ok(lane) = session.open_lane() else { return };
+    fn run_lane(&mut self, cx: &mut Cx<'_>, io: &mut Io, mix: &Mix) {
+        let Ok(lane) = io.session.open_lane() else { return };
         let count = io.rng.between(1, LANE_MAX);
         let broken_at = io.rng.below(3 * count);
         self.lanes.insert(lane, LaneWatch { open: count, ..LaneWatch::default() });
@@ -268,9 +268,9 @@ impl Writer {
             let submission = Submission { is_in_lane: true, ..plan.submission() };
             io.observe(Observation::Submitted(Box::new(submission)));
             let call = self.start(io, Doing::Ordered(lane, plan.txn));
-            session.commit_ordered(cx, call, lane, plan.transaction());
+            io.session.commit_ordered(cx, call, lane, plan.transaction());
         }
-        session.close_lane(lane);
+        io.session.close_lane(lane);
     }
 
     /// One of a lane was answered, perhaps with an error that leaves its outcome open.
@@ -291,11 +291,11 @@ impl Writer {
         }
     }
 
-    fn submit(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, plan: Plan) {
+    fn submit(&mut self, cx: &mut Cx<'_>, io: &mut Io, plan: Plan) {
         io.observe(Observation::Submitted(Box::new(plan.submission())));
         io.shared.borrow_mut().expiry.submit(plan.txn);
         let call = self.start(io, Doing::Commit(plan.txn));
-        session.commit(cx, call, plan.transaction());
+        io.session.commit(cx, call, plan.transaction());
         if matches!(plan.naming, Naming::Application(_)) {
             let mut shared = io.shared.borrow_mut();
             let newest = shared.newest;
@@ -304,36 +304,35 @@ impl Writer {
         }
     }
 
-    fn read_then(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io, next: Next) {
+    fn read_then(&mut self, cx: &mut Cx<'_>, io: &mut Io, next: Next) {
         self.reads_asked += 1;
         let number = self.reads_asked;
         io.observe(Observation::AskedReadVersion { number });
         let call = self.start(io, Doing::ReadVersion(number, next));
-        session.read_version_shared(cx, call);
+        io.session.read_version_shared(cx, call);
     }
 
     /// Only what every consumer has read, and never the accounts: new followers read them from the start.
-    fn trim(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
-        let streams = user_streams(io);
+    fn trim(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        let streams = io.streams();
         let stream = *io.rng.pick(&streams[1..]);
         let through = io.shared.borrow().consumed();
         io.observe(Observation::AskedTrim { stream, through });
         io.shared.borrow_mut().expiry.trim(stream, through);
         let call = self.start(io, Doing::Trim(stream));
-        session.trim(cx, call, stream, through);
+        io.session.trim(cx, call, stream, through);
     }
 
     pub(super) fn answered(
         &mut self,
         cx: &mut Cx<'_>,
-        session: &mut Session,
         io: &mut Io,
         call: CallId,
         result: Result<Answer, Error>,
     ) {
         let doing = self.doing.remove(&call).expect("every call is for something");
         match (doing, result) {
-            (Doing::Delete(step), result) => self.continue_deletion(cx, session, io, step, result),
+            (Doing::Delete(step), result) => self.continue_deletion(cx, io, step, result),
             (Doing::Commit(txn), Ok(Answer::Committed(committed))) => {
                 self.committed(io, txn, committed);
             }
@@ -352,28 +351,28 @@ impl Writer {
                 let mut shared = io.shared.borrow_mut();
                 shared.newest = shared.newest.max(version);
                 drop(shared);
-                self.go_on(cx, session, io, next, version);
+                self.go_on(cx, io, next, version);
             }
             (Doing::Follow, Ok(Answer::Pulled(pulled))) => {
                 self.is_following = false;
                 if let Err(error) = self.view.follow(&pulled.batches, pulled.through) {
                     io.broken(format!("the view: {error}"));
                 }
-                self.transfer_all(cx, session, io);
+                self.transfer_all(cx, io);
             }
             (Doing::Follow, Err(_)) => {
                 self.is_following = false;
                 self.waiting.clear();
                 if let Some(follower) = self.follower.take() {
-                    session.close_puller(cx, follower);
+                    io.session.close_puller(cx, follower);
                 }
             }
             (Doing::Trim(stream), Ok(Answer::Trimmed(state))) => {
                 let (through, first_offset) = (state.through, state.first_offset);
-                let epoch = known_epoch(session);
+                let epoch = known_epoch(io);
                 io.observe(Observation::GotTrim { epoch, stream, through, first_offset });
             }
-            (Doing::Keep(keeping), result) => self.kept(cx, session, io, keeping, result),
+            (Doing::Keep(keeping), result) => self.kept(cx, io, keeping, result),
             (Doing::Describe(number), Ok(Answer::Described(states))) => {
                 for state in states {
                     io.observe(Observation::Described {
@@ -395,7 +394,7 @@ impl Writer {
             }
             (Doing::Create(place), Err(error)) if error.code() == Code::StreamExists => {
                 let call = self.start(io, Doing::Resolve(place));
-                session.resolve_stream(cx, call, &stream_name(place));
+                io.session.resolve_stream(cx, call, &stream_name(place));
             }
             (Doing::Create(place) | Doing::Resolve(place), Ok(Answer::Resolved(None)) | Err(_)) => {
                 self.finding.remove(&place);
@@ -452,42 +451,27 @@ impl Writer {
         settle(io, txn);
     }
 
-    fn go_on(
-        &mut self,
-        cx: &mut Cx<'_>,
-        session: &mut Session,
-        io: &mut Io,
-        next: Next,
-        version: Version,
-    ) {
+    fn go_on(&mut self, cx: &mut Cx<'_>, io: &mut Io, next: Next, version: Version) {
         let mix = io.shared.borrow().mix.clone();
         if io.shared.borrow().is_stopping {
             return;
         }
-        match next {
-            Next::Nothing => {}
-            Next::Resubmit => self.resubmit_remembered(cx, session, io),
-            Next::Points => {
-                let plan = points(io, &mix, version);
-                self.submit(cx, session, io, plan);
-            }
-            Next::Ranges => {
-                let plan = ranges(io, &mix, version);
-                self.submit(cx, session, io, plan);
-            }
-            Next::Skew => {
-                let plan = skew(io, &mix, version);
-                self.submit(cx, session, io, plan);
-            }
+        let plan = match next {
+            Next::Points => points(io, &mix, version),
+            Next::Ranges => ranges(io, &mix, version),
+            Next::Skew => skew(io, &mix, version),
+            Next::Nothing => return,
+            Next::Resubmit => return self.resubmit_remembered(cx, io),
             Next::Transfer | Next::List => {
                 self.waiting.push((next, version));
-                self.transfer_all(cx, session, io);
+                return self.transfer_all(cx, io);
             }
-        }
+        };
+        self.submit(cx, io, plan);
     }
 
     /// Makes the transfers whose read version the view has reached; follows the accounts for the others.
-    fn transfer_all(&mut self, cx: &mut Cx<'_>, session: &mut Session, io: &mut Io) {
+    fn transfer_all(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         let through = self.view.through();
         let (ready, rest): (Vec<_>, Vec<_>) =
             self.waiting.drain(..).partition(|(_, version)| *version <= through);
@@ -497,27 +481,25 @@ impl Writer {
                 Next::List => self.append_to_list(io, version),
                 _ => self.transfer(io, version),
             };
-            self.submit(cx, session, io, plan);
+            self.submit(cx, io, plan);
         }
         if self.waiting.is_empty() || self.is_following {
             return;
         }
-        let accounts = io.shared.borrow().streams[0].expect("operations begin with all streams");
+        let accounts = io.accounts();
         let from = PullFrom::after(vec![accounts], through);
-        let follower = self.follower.map_or_else(|| session.open_puller(cx, from).ok(), Some);
+        let follower = self.follower.map_or_else(|| io.session.open_puller(cx, from).ok(), Some);
         let Some(follower) = follower else { return };
         self.follower = Some(follower);
         self.is_following = true;
         let call = self.start(io, Doing::Follow);
         let want = self.waiting.iter().map(|(_, version)| *version).max().unwrap_or_default();
-        session.pull(cx, call, follower, want);
+        io.session.pull(cx, call, follower, want);
     }
 
     fn append_to_list(&self, io: &mut Io, version: Version) -> Plan {
-        let (keys, accounts) = {
-            let shared = io.shared.borrow();
-            (shared.mix.keys, shared.streams[0].expect("operations begin with all streams"))
-        };
+        let keys = io.shared.borrow().mix.keys;
+        let accounts = io.accounts();
         let key = [LIST_PREFIX, format!("{:04}", io.rng.below(keys)).as_bytes()].concat();
         let mut plan = Plan::new(io.shared.borrow_mut().name_txn());
         let value = self.view.value(accounts, &key, version).expect("the view has reached it");
@@ -531,10 +513,8 @@ impl Writer {
     }
 
     fn transfer(&self, io: &mut Io, version: Version) -> Plan {
-        let (keys, accounts) = {
-            let shared = io.shared.borrow();
-            (shared.mix.keys, shared.streams[0].expect("operations begin with all streams"))
-        };
+        let keys = io.shared.borrow().mix.keys;
+        let accounts = io.accounts();
         let from = io.rng.below(keys);
         let to = (from + 1 + io.rng.below(keys - 1)) % keys;
         let amount = io.rng.between(1, 100) as i64;
@@ -562,10 +542,6 @@ fn settle(io: &Io, txn: TxnId) {
     }
 }
 
-fn user_streams(io: &Io) -> Vec<StreamId> {
-    io.shared.borrow().streams.iter().copied().flatten().collect()
-}
-
 fn account_key(account: u64) -> Vec<u8> {
     [ACCOUNT_PREFIX, format!("{account:04}").as_bytes()].concat()
 }
@@ -577,12 +553,7 @@ fn conflict_key(key: u64) -> Vec<u8> {
 /// Events on one or some of the streams behind the accounts.
 fn events(io: &mut Io, mix: &Mix) -> Plan {
     let mut plan = Plan::new(io.shared.borrow_mut().name_txn());
-    add_events(io, mix, &mut plan);
-    plan
-}
-
-fn add_events(io: &mut Io, mix: &Mix, plan: &mut Plan) {
-    let mut streams = user_streams(io).split_off(1);
+    let mut streams = io.streams().split_off(1);
     streams.sort_unstable();
     let first = io.rng.below(streams.len() as u64) as usize;
     for (place, stream) in streams.into_iter().enumerate() {
@@ -593,6 +564,7 @@ fn add_events(io: &mut Io, mix: &Mix, plan: &mut Plan) {
         let mut draw = || Write::Append(event_value(plan.txn, io.rng.below(mix.record_bytes_max)));
         plan.records.push((stream, (0..count).map(|_| draw()).collect()));
     }
+    plan
 }
 
 fn points(io: &mut Io, mix: &Mix, version: Version) -> Plan {
@@ -644,8 +616,8 @@ fn verdict_version(detail: &str) -> Option<Version> {
 }
 
 /// The epoch that the client knows of.
-fn known_epoch(session: &Session) -> Epoch {
-    session.view().map_or(Epoch::ZERO, |view| view.epoch)
+fn known_epoch(io: &Io) -> Epoch {
+    io.session.view().map_or(Epoch::ZERO, |view| view.epoch)
 }
 
 /// Whether a log server may doubt that an id is new: the run exceeds the limit of ids, or damages disks.
