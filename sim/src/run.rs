@@ -34,7 +34,7 @@ use std::rc::Rc;
 
 use common::disk::File;
 use common::joined::{DiskId, NodeCard};
-use common::message::{ChangeMember, Join};
+use common::message::{ChangeMember, Join, Message};
 use common::register::RegisterState;
 use common::{Code, Incarnation, InjectedBugs, Mark, NodeId, Peer, Prng, RequestId, Role};
 
@@ -77,7 +77,7 @@ const STALL_CALM_MS: u64 = 1_500;
 const ASK_AGAIN_MS: u64 = 100;
 const ASKS_MAX: u64 = 100;
 /// Whose number is nobody's.
-const OPERATOR: NodeId = NodeId(FIRST_CLIENT - 1);
+const OPERATOR: Peer = Peer { node: NodeId(FIRST_CLIENT - 1), incarnation: Incarnation(1) };
 /// The directory of the node that joins.
 const NEW_DISK: DiskId = DiskId(0xd15c);
 /// Events of a run, at most.
@@ -150,20 +150,19 @@ fn run_with(
     config.knobs.plants = options.plants;
     let json = config.to_json();
     let mut run = Run::new(config, randomness, options);
-    let judged = catch_unwind(AssertUnwindSafe(|| phases(&mut run)));
+    let judged = catch_panic(|| phases(&mut run));
     #[cfg(feature = "kafka")]
     if let Some(workload) = &run.kafka {
         workload.stop();
         run.struck.extend(workload.counts.take());
     }
     let failure = match judged {
-        Ok(Err(violation)) if run.left_promise(&violation) => {
+        Err(violation) if run.left_promise(&violation) => {
             run.world.say(|| format!("beyond the promise: {violation:?}"));
             run.count(BEYOND_PROMISE);
             None
         }
-        Ok(judged) => judged.err(),
-        Err(panic) => Some(Violation { rule: "panic", detail: panic_text(panic.as_ref()) }),
+        judged => judged.err(),
     };
     Outcome {
         seed,
@@ -179,6 +178,13 @@ fn run_with(
         operations: run.shared.borrow().begun.clone(),
         text: run.world.trace().lines().to_vec(),
     }
+}
+
+/// Turns a panic into a violation.
+pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        Err(Violation { rule: "panic", detail: panic_text(panic.as_ref()) })
+    })
 }
 
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
@@ -250,8 +256,7 @@ impl Probe for Eyes<'_> {
     }
 
     fn register(&self) -> RegisterState {
-        let (_, bytes) = self.0.register().peek();
-        RegisterState::decode(bytes).expect("the register holds what a leader wrote")
+        self.0.register_state()
     }
 }
 
@@ -476,15 +481,11 @@ impl Run {
             Turn::Fault(Fault::RegisterRollback { draw }) => self.roll_register_back(draw),
             Turn::Fault(Fault::Configure { draw }) => self.reconfigure(draw),
             Turn::Fault(fault) => {
-                let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
-                if struck != Struck::Missed {
-                    *self.struck.entry(fault.kind()).or_default() += 1;
+                if self.strike(fault) != Struck::Missed {
+                    self.count(fault.kind());
                     if let Fault::Lose { node, .. } = fault {
                         self.count_loss_during_change(NodeId(node));
                     }
-                }
-                if let Struck::Then(at, later) = struck {
-                    self.at(at, Turn::Later(later));
                 }
             }
             Turn::Aimed(fault) => self.strike_aimed(fault),
@@ -496,13 +497,18 @@ impl Run {
         }
     }
 
+    /// Injects a fault, and schedules its end.
+    fn strike(&mut self, fault: Fault) -> Struck {
+        let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
+        if let Struck::Then(at, later) = struck {
+            self.at(at, Turn::Later(later));
+        }
+        struck
+    }
+
     fn carry_out(&mut self, later: Later) {
         match later {
-            Later::Start(node) => {
-                if self.world.live(node).is_none() {
-                    self.world.start(node);
-                }
-            }
+            Later::Start(node) => self.world.start_if_down(node),
             Later::Unlimit(node) => self.world.unlimit_disk(node),
             Later::Ask(node, what) => self.ask(node, what, 0),
             Later::Join => self.join(0),
@@ -522,14 +528,8 @@ impl Run {
         if membership.is_decided(node, what.change()) || tries >= ASKS_MAX {
             return;
         }
-        let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
-        let (request, change) = (RequestId(tries + 1), what.change());
-        for candidate in (1..=self.config.layout.candidates).map(NodeId) {
-            let message = ChangeMember { request, node, change }.into();
-            self.world.tell(candidate, operator.endpoint(Role::Client), message);
-        }
-        let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
-        self.at(again, Turn::Asked(node, what, tries + 1));
+        let request = ChangeMember { request: RequestId(tries + 1), node, change: what.change() };
+        self.ask_candidates(&request.into(), Turn::Asked(node, what, tries + 1));
     }
 
     /// A new node asks every node for its number, and again until the register holds it; then it starts.
@@ -544,19 +544,22 @@ impl Run {
             self.nodes.push(newcomer);
             return self.world.start(newcomer);
         }
-        let asker = Peer { node: OPERATOR, incarnation: Incarnation(1) };
         let card = NodeCard {
             disk: NEW_DISK,
             address: format!("n{}:1", newcomer.0),
             label: crate::layout::label_of(newcomer),
             tls_name: "new".to_owned(),
         };
+        let request = Join { request: RequestId(tries + 1), card };
+        self.ask_candidates(&request.into(), Turn::Joining(tries + 1));
+    }
+
+    /// Sends an operator's request to every leader candidate, and schedules the retry.
+    fn ask_candidates(&mut self, request: &Message, retry: Turn) {
         for candidate in (1..=self.config.layout.candidates).map(NodeId) {
-            let join = Join { request: RequestId(tries + 1), card: card.clone() };
-            self.world.tell(candidate, asker.endpoint(Role::Client), join.into());
+            self.world.tell(candidate, OPERATOR.endpoint(Role::Client), request.clone());
         }
-        let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
-        self.at(again, Turn::Joining(tries + 1));
+        self.at(self.world.now().plus_ns(ASK_AGAIN_MS * MS), retry);
     }
 
     /// Ends all faults; what has to be done later is done now.
@@ -576,16 +579,12 @@ impl Run {
         }
         for (_, turn) in core::mem::take(&mut self.later) {
             match turn {
-                Turn::Later(later) => self.carry_out(later),
-                Turn::Asked(node, what, tries) => self.ask(node, what, tries),
-                Turn::Joining(tries) => self.join(tries),
+                Turn::Later(_) | Turn::Asked(..) | Turn::Joining(_) => self.turn(turn),
                 Turn::Fault(_) | Turn::Aimed(_) | Turn::Archive(_) | Turn::Configuring(..) => {}
             }
         }
         for node in self.nodes.iter().chain(&self.clients) {
-            if self.world.live(*node).is_none() {
-                self.world.start(*node);
-            }
+            self.world.start_if_down(*node);
         }
     }
 }

@@ -351,6 +351,12 @@ impl<S: Spawn> World<S> {
         self.give(me, Input::Boot);
     }
 
+    pub(crate) fn start_if_down(&mut self, node: NodeId) {
+        if self.live(node).is_none() {
+            self.start(node);
+        }
+    }
+
     /// Carries out the next event, if there is one at or before `until`.
     pub fn step(&mut self, until: Moment) -> bool {
         let Some(Reverse(turn)) = self.queue.peek().copied() else {

@@ -20,7 +20,6 @@ mod small;
 mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use common::InjectedBugs;
 use serde::Serialize;
@@ -31,7 +30,7 @@ pub use self::scope::Scope;
 use self::letter::Choice;
 use self::small::Small;
 use crate::oracle::Violation;
-use crate::run::panic_text;
+use crate::run::catch_panic;
 
 /// What is explored.
 #[derive(Clone, Debug)]
@@ -115,7 +114,7 @@ pub fn explore(search: &Search) -> Explored {
     };
     let mut known: Vec<Known> = Vec::new();
     let (mut digests, mut frontier) = (BTreeSet::new(), VecDeque::new());
-    match guarded(|| start(search)) {
+    match catch_panic(|| start(search)) {
         Ok(mut small) => {
             digests.insert(small.digest());
             known.push(Known { from: 0, choice: None, depth: 0 });
@@ -138,7 +137,7 @@ pub fn explore(search: &Search) -> Explored {
             }
             explored.choices += 1;
             let mut next = small.clone();
-            if let Err(violation) = guarded(|| next.make(choice)) {
+            if let Err(violation) = catch_panic(|| next.make(choice)) {
                 explored.broken = Some(tell(search, &known, place, choice, violation));
                 return explored;
             }
@@ -168,13 +167,6 @@ fn start(search: &Search) -> Result<Small, Violation> {
     search.scope.start(search.trouble, search.plants, search.is_register_blind)
 }
 
-/// A panic is a broken promise as well.
-fn guarded<T>(run: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-        Err(Violation { rule: "panic", detail: panic_text(panic.as_ref()) })
-    })
-}
-
 /// Goes the way to a broken promise again and says what happens on it.
 fn tell(
     search: &Search,
@@ -193,7 +185,7 @@ fn tell(
     for choice in choices.into_iter().rev() {
         way.push(small.describe(choice));
         // The last one breaks the promise.
-        let _ = guarded(|| small.make(choice));
+        let _ = catch_panic(|| small.make(choice));
     }
     Broken { rule: violation.rule, detail: violation.detail, way }
 }

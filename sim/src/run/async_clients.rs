@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::rc::Rc;
 
-use common::{Incarnation, Peer, Prng, StreamId, Version};
+use common::{Prng, StreamId, Version};
 
 use super::{Eyes, LIVENESS_MS, MS, OPERATOR, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::faults::Fault;
@@ -80,8 +80,7 @@ impl Run {
     }
 
     pub(super) fn allow_trims(&mut self, stream: StreamId) -> Result<(), Violation> {
-        let client = Peer { node: OPERATOR, incarnation: Incarnation(1) };
         let asked = Observation::AskedTrim { stream, through: Version::MAX };
-        self.oracles.judge(&Happened::Observation(client, asked), &Eyes(&self.world))
+        self.oracles.judge(&Happened::Observation(OPERATOR, asked), &Eyes(&self.world))
     }
 }

@@ -1,19 +1,17 @@
 //! Drives a user's test: carries out its actions and injects its faults.
 
-use core::any::Any;
 use core::cell::RefCell;
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use common::{NodeId, StreamId};
 
 use super::async_clients::STREAM_ID_MAX;
-use super::{MS, Options, Run, Turn, WARM_UP_MS_MAX, panic_text, run_with};
+use super::{MS, Options, Run, Turn, WARM_UP_MS_MAX, catch_panic, run_with};
 use crate::clock::Moment;
 use crate::disk::Crash;
-use crate::faults::{self, Fault, Struck};
+use crate::faults::{Fault, Struck};
 use crate::harness::{
     Action, Body, Cause, FailureKind, FaultId, Faults, OUTAGE_MS, Plan, Setup, State, TestOutcome,
     configure,
@@ -62,11 +60,7 @@ pub fn run_test(
         let plan = Plan::new(&run.config, core::mem::take(&mut run.plan), setup.faults, only);
         let last_stream = StreamId(STREAM_ID_MAX);
         let driver = Driver { state: state.clone(), plan, due: due.clone(), last_stream };
-        let ended = catch_unwind(AssertUnwindSafe(|| run.through_test(driver, setup.time_limit)));
-        let panicked = |panic: Box<dyn Any + Send>| {
-            Err(Violation { rule: "panic", detail: panic_text(&*panic) })
-        };
-        cause = match ended.unwrap_or_else(panicked) {
+        cause = match catch_panic(|| run.through_test(driver, setup.time_limit)) {
             Err(violation) if violation.rule != OVER => Some(cause_of(violation, &state)),
             // A random fault can take the reply that a forced outcome was waiting for.
             _ => state.cause().or(state.unused_force().filter(|_| setup.faults == Faults::NONE)),
@@ -194,10 +188,7 @@ impl Run {
 
     /// Unlike a planned fault, this also applies after the faults have ended.
     fn inject(&mut self, fault: Fault) {
-        let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
-        if let Struck::Then(at, later) = struck {
-            self.at(at, Turn::Later(later));
-        }
+        let struck = self.strike(fault);
         if let Some(recorder) = self.recorder.as_ref().filter(|_| struck != Struck::Missed) {
             recorder.fault(self.world.now(), fault);
         }

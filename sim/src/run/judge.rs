@@ -174,7 +174,7 @@ impl Run {
                 condition.is_harmed |= self.repaired.contains(&node)
                     || self.block_repaired_at.get(&node).is_some_and(is_late);
                 damage::judge_note(from, note, condition)?;
-                *self.struck.entry("noticed.corrupt_block").or_default() += 1;
+                self.count("noticed.corrupt_block");
             }
             Note::Mended { stream, version, .. } => {
                 self.block_repaired_at.insert(node, self.world.now());
@@ -182,7 +182,7 @@ impl Run {
                 let eyes = (&self.atlas, disk, &self.oracles);
                 repairs::judge(node, *stream, *version, eyes)?;
                 self.atlas.repaired(node, disk);
-                *self.struck.entry("noticed.mended").or_default() += 1;
+                self.count("noticed.mended");
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use common::{Mark, Prng};
 
 use super::{MS, Run, Turn};
-use crate::faults::{self, Fault, Struck};
+use crate::faults::Fault;
 
 /// They also strike after the random faults have ended, so the change finishes only if they are few.
 const FAULTS_MAX: u64 = 3;
@@ -42,9 +42,7 @@ impl Run {
     }
 
     pub(super) fn strike_aimed(&mut self, fault: Fault) {
-        if let Struck::Then(at, later) = faults::strike(&mut self.world, &mut self.atlas, fault) {
-            self.at(at, Turn::Later(later));
-        }
+        let _may_miss = self.strike(fault);
         let over = self.world.now().plus_ns(DOWN_MS_MAX * MS);
         self.calm_since = self.calm_since.map(|since| since.max(over));
     }

@@ -35,9 +35,7 @@ impl Run {
             }
         }
         for node in &self.nodes {
-            if self.world.live(*node).is_none() {
-                self.world.start(*node);
-            }
+            self.world.start_if_down(*node);
         }
         self.calm_since = self.calm_since.map(|since| since.max(self.world.now()));
         Ok(())

@@ -7,9 +7,9 @@ use common::configuration::Reconfiguration;
 use common::message::{Configure, Describe, Message};
 use common::placement;
 use common::register::RegisterState;
-use common::{Endpoint, Incarnation, Mark, NodeId, Offset, Peer, Prng, RequestId, Role, StreamId};
+use common::{Endpoint, Incarnation, Mark, NodeId, Offset, Prng, RequestId, Role, StreamId};
 
-use super::{AFTER_CHAOS_MS, ASK_AGAIN_MS, LIVENESS_MS, MS, OPERATOR, Run, Turn};
+use super::{AFTER_CHAOS_MS, LIVENESS_MS, OPERATOR, Run, Turn};
 use crate::cluster::RunProcess;
 use crate::faults;
 use crate::oracle::Violation;
@@ -54,14 +54,9 @@ impl Run {
         if number != self.reconfigurations.count || tries >= TRIES_MAX {
             return;
         }
-        let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
-        let (request, wanted) = (RequestId(tries + 1), &self.reconfigurations.latest);
-        for candidate in (1..=self.config.layout.candidates).map(NodeId) {
-            let message = Configure { request, wanted: wanted.clone() }.into();
-            self.world.tell(candidate, operator.endpoint(Role::Client), message);
-        }
-        let again = self.world.now().plus_ns(ASK_AGAIN_MS * MS);
-        self.at(again, Turn::Configuring(number, tries + 1));
+        let wanted = self.reconfigurations.latest.clone();
+        let request = Configure { request: RequestId(tries + 1), wanted };
+        self.ask_candidates(&request.into(), Turn::Configuring(number, tries + 1));
     }
 
     /// Counts the loss of a log server that leaves a change in progress with one replica to copy from.
@@ -162,8 +157,7 @@ impl Run {
     fn next_offset(&self, node: NodeId, stream: StreamId) -> Option<Offset> {
         let RunProcess::Node(process, _) = self.world.process(node)? else { return None };
         let describe = Describe { request: RequestId(1), streams: vec![stream] };
-        let operator = Peer { node: OPERATOR, incarnation: Incarnation(1) };
-        match process.ask_log_server(operator.endpoint(Role::Client), describe.into())? {
+        match process.ask_log_server(OPERATOR.endpoint(Role::Client), describe.into())? {
             Message::Described(described) => Some(described.streams.first()?.next_offset),
             _ => None,
         }
