@@ -4,8 +4,8 @@ use common::membership::MemberChange;
 use common::{NodeId, Prng};
 use serde::Serialize;
 
-use crate::clock::Moment;
-use crate::random::{Randomness, log_uniform};
+use crate::clock::{MS, Moment};
+use crate::random::{Randomness, log_uniform, shuffle};
 use crate::swarm::{Config, FaultRates};
 use crate::world::Isolation;
 
@@ -16,7 +16,6 @@ pub use self::strike::{Later, Struck, has_replacement, strike};
 #[doc(hidden)]
 pub use crate::released::faults::*;
 
-const MS: u64 = 1_000_000;
 /// Wall clocks are set by up to ten seconds, or by up to ten days.
 const WALL_JUMPS_US_MAX: [u64; 2] = [10_000_000, 10 * 86_400 * 1_000_000];
 /// Between two nodes that stop, or come back, in a swizzle, at most.
@@ -502,12 +501,6 @@ impl Planner {
             at_ms += 1 + prng.below(2 * mean_ms);
             count += 1;
         }
-    }
-}
-
-fn shuffle<T>(items: &mut [T], prng: &mut Prng) {
-    for place in (1..items.len()).rev() {
-        items.swap(place, prng.below(place as u64 + 1) as usize);
     }
 }
 

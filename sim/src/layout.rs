@@ -10,6 +10,8 @@ use common::{NodeId, Prng};
 use sequencer::leader::Topology;
 use serde::Serialize;
 
+use crate::random::shuffle;
+
 /// Where shares of the key space can begin: at conflict keys, account keys, ids, and where nothing is.
 const SPLITS: &[&[u8]] = &[
     b"\x00\x80",
@@ -72,9 +74,7 @@ impl Layout {
         let proxies = somewhere(1 + count[0] % 3);
         let resolvers = somewhere(1 + count[1] % 3);
         let mut log_servers: Vec<u64> = (1..=nodes).collect();
-        for place in (1..log_servers.len()).rev() {
-            log_servers.swap(place, prng.below(place as u64 + 1) as usize);
-        }
+        shuffle(&mut log_servers, prng);
         log_servers.truncate(prng.between(nodes.min(2), nodes) as usize);
         let replication = prng.between(1, (log_servers.len() as u64).min(3));
         let mut splits = SPLITS.to_vec();

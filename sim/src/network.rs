@@ -212,19 +212,9 @@ impl Network {
 
     /// All connections that a process ever had, in their order.
     fn pairs_of(&self, peer: Peer) -> Vec<(Peer, Peer)> {
-        let mut found = Vec::new();
-        for node in self.live.keys().filter(|node| *node != peer.node) {
-            let (low, high) = (node.min(peer.node), node.max(peer.node));
-            let all = self.connections.get(low).and_then(|of| of.get(high));
-            for ((one, two), _) in all.into_iter().flatten() {
-                let low = Peer { node: low, incarnation: *one };
-                let high = Peer { node: high, incarnation: *two };
-                if low == peer || high == peer {
-                    found.push((low, high));
-                }
-            }
-        }
-        found
+        let others = self.live.keys().filter(|node| *node != peer.node);
+        let pairs = others.flat_map(|node| self.all_pairs(node, peer.node));
+        pairs.filter(|(low, high)| *low == peer || *high == peer).collect()
     }
 
     /// Sends a message from a live process.
@@ -266,12 +256,9 @@ impl Network {
         let (is_broken, lost_after) =
             (flight.session < connection.session, connection.lost_after[side]);
         let contact = self.contact(to, from.node).copied();
+        let new = Contact { incarnation: from.incarnation, session: flight.session, open: true };
         // Who never used a session is not told that it broke, so nothing of it may come afterwards.
-        let uses = contact.is_some_and(|contact| {
-            contact.open
-                && contact.incarnation == from.incarnation
-                && contact.session == flight.session
-        });
+        let uses = contact == Some(new);
         if is_broken && (now > lost_after || !uses) {
             return Arrival::Lost;
         }
@@ -281,25 +268,20 @@ impl Network {
         if self.profile.through_codec && !pass_codec(flight, from, to, self.randomness) {
             return Arrival::Damaged;
         }
-        let new = Contact { incarnation: from.incarnation, session: flight.session, open: true };
-        if contact != Some(new) {
+        if !uses {
             self.meet(to, from.node, new);
         }
         let down_first = contact
-            .filter(|old| old.open)
-            .filter(|old| (old.incarnation, old.session) != (new.incarnation, new.session))
+            .filter(|old| old.open && !uses)
             .map(|old| Peer { node: from.node, incarnation: old.incarnation });
         Arrival::Deliver { down_first }
     }
 
     /// Whether `to` still has to be told that its session with `peer` broke; after this it has been.
     pub fn learn_down(&mut self, to: Peer, peer: Peer, session: u64) -> bool {
+        let open = Contact { incarnation: peer.incarnation, session, open: true };
         match self.contact_mut(to, peer.node) {
-            Some(contact)
-                if contact.open
-                    && contact.incarnation == peer.incarnation
-                    && contact.session == session =>
-            {
+            Some(contact) if *contact == open => {
                 contact.open = false;
                 true
             }
@@ -403,12 +385,17 @@ impl Network {
 
     /// The connections between live processes of two nodes.
     fn pairs_between(&self, a: NodeId, b: NodeId) -> Vec<(Peer, Peer)> {
-        let (low, high) = (a.min(b), a.max(b));
-        let all = self.connections.get(low).and_then(|of| of.get(high));
-        let pairs = all.into_iter().flatten().map(|((one, two), _)| {
+        self.all_pairs(a, b).filter(|(one, two)| self.is_live(*one) && self.is_live(*two)).collect()
+    }
+
+    /// All connections that two nodes ever had.
+    fn all_pairs(&self, a: NodeId, b: NodeId) -> impl Iterator<Item = (Peer, Peer)> {
+        let low = a.min(b);
+        let high = a.max(b);
+        let all = self.connections.get(low).and_then(|by_high| by_high.get(high));
+        all.into_iter().flatten().map(move |((one, two), _)| {
             (Peer { node: low, incarnation: *one }, Peer { node: high, incarnation: *two })
-        });
-        pairs.filter(|(one, two)| self.is_live(*one) && self.is_live(*two)).collect()
+        })
     }
 
     /// The incarnation that a message reaches. A former one is unreachable: whoever still holds a session
@@ -537,11 +524,7 @@ impl Link {
         if leaves_order {
             return at.plus_ns(self.prng.below(20 * profile.latency_ns));
         }
-        let last = &mut self.last_arrival[match lane {
-            MessageLane::Control => 0,
-            MessageLane::Commit => 1,
-            MessageLane::Pull => 2,
-        }];
+        let last = &mut self.last_arrival[lane as usize];
         *last = at.max(last.plus_ns(1));
         *last
     }

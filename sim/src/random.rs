@@ -54,6 +54,12 @@ pub fn log_uniform(prng: &mut Prng, low: u64, high: u64) -> u64 {
     prng.between((1 << bits).max(low), top.min(high))
 }
 
+pub(crate) fn shuffle<T>(items: &mut [T], prng: &mut Prng) {
+    for place in (1..items.len()).rev() {
+        items.swap(place, prng.below(place as u64 + 1) as usize);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -46,7 +46,7 @@ pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
-use crate::clock::Moment;
+use crate::clock::{MS, Moment};
 use crate::cluster::Spawner;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
@@ -57,7 +57,6 @@ use crate::swarm::Config;
 use crate::workload::{FIRST_CLIENT, Shared, SharedHandle};
 use crate::world::{Happened, World};
 
-const MS: u64 = 1_000_000;
 /// The streams are there within this, or something is stuck; ms.
 const WARM_UP_MS_MAX: u64 = 30_000;
 /// How long clients go on after the faults have stopped, ms.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use common::{Knobs, LIFE_VERSIONS_MAX, Prng};
 use serde::Serialize;
 
+use crate::clock::MS;
 use crate::disk::DiskProfile;
 use crate::layout::Layout;
 use crate::network::NetworkProfile;
@@ -17,7 +18,6 @@ use crate::register::RegisterProfile;
 use crate::workload::Mix;
 use crate::world::Profile;
 
-const MS: u64 = 1_000_000;
 /// One-way latencies that a commit may take, with its tails and repeats.
 const HOPS_OF_A_COMMIT: u64 = 40;
 
@@ -296,25 +296,22 @@ fn rates(is_calm: bool, replication: u8, prng: &mut Prng) -> FaultRates {
         (rates.bad_disk_ms, rates.foreign_disk_ms) = (bad_disk_ms, 0);
         // Most of these runs leave time to fill, trim and repair logs between two faults.
         let factor = *prng.pick(&[1, 10, 30]);
-        let FaultRates {
-            kill_ms,
-            power_cut_ms,
-            pause_ms,
-            cut_ms,
-            clog_ms,
-            isolate_ms,
-            split_ms,
-            swizzle_ms,
-            register_outage_ms,
-            disk_stall_ms,
-            disk_full_ms,
-            barrier_error_ms,
-            ..
-        } = &mut rates;
-        let of_nodes =
-            [kill_ms, power_cut_ms, pause_ms, disk_stall_ms, disk_full_ms, barrier_error_ms];
-        let of_network = [cut_ms, clog_ms, isolate_ms, split_ms, swizzle_ms, register_outage_ms];
-        of_nodes.into_iter().chain(of_network).for_each(|mean_ms| *mean_ms *= factor);
+        for mean_ms in [
+            &mut rates.kill_ms,
+            &mut rates.power_cut_ms,
+            &mut rates.pause_ms,
+            &mut rates.disk_stall_ms,
+            &mut rates.disk_full_ms,
+            &mut rates.barrier_error_ms,
+            &mut rates.cut_ms,
+            &mut rates.clog_ms,
+            &mut rates.isolate_ms,
+            &mut rates.split_ms,
+            &mut rates.swizzle_ms,
+            &mut rates.register_outage_ms,
+        ] {
+            *mean_ms *= factor;
+        }
         rates.down_ms_max /= factor;
     }
     rates.configure_ms = sometimes(prng, 45, 100, 1_500);

@@ -62,13 +62,13 @@ impl Trace {
 
     /// Takes text in, piece by piece, without building it.
     pub fn debug(&mut self, what: &impl fmt::Debug) {
-        let mut hasher = TextHasher { trace: self };
+        let mut hasher = Sink { trace: self };
         fmt::write(&mut hasher, format_args!("{what:?}")).expect("hashing does not fail");
     }
 
     /// Takes a value in.
     pub fn value(&mut self, what: &impl Hash) {
-        what.hash(&mut ValueHasher { trace: self });
+        what.hash(&mut Sink { trace: self });
     }
 
     /// Adds a line when the text is wanted; the line is only made then.
@@ -101,22 +101,18 @@ impl Trace {
     }
 }
 
-struct TextHasher<'a> {
+struct Sink<'a> {
     trace: &'a mut Trace,
 }
 
-impl fmt::Write for TextHasher<'_> {
+impl fmt::Write for Sink<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.trace.bytes(text.as_bytes());
         Ok(())
     }
 }
 
-struct ValueHasher<'a> {
-    trace: &'a mut Trace,
-}
-
-impl Hasher for ValueHasher<'_> {
+impl Hasher for Sink<'_> {
     fn write(&mut self, bytes: &[u8]) {
         self.trace.bytes(bytes);
     }

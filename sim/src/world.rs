@@ -167,7 +167,7 @@ pub struct World<S: Spawn> {
     /// Delivered answers of log servers that quorums count: receiver, message name, epoch, sender.
     answers: BTreeSet<(NodeId, &'static str, Epoch, NodeId)>,
     effects: Vec<Effect>,
-    /// Empty between sends.
+    /// Empty between calls of the network.
     traffic: Vec<(Moment, Traffic)>,
 }
 
@@ -464,9 +464,8 @@ impl<S: Spawn> World<S> {
             Traffic::Arrive(mut flight) => match self.network.arrive(self.now, &mut flight) {
                 Arrival::Lost => {}
                 Arrival::Damaged => {
-                    let (from, mut out) = (flight.envelope.from.peer(), Vec::new());
-                    self.network.reset(self.now, from, flight.to, &mut out);
-                    self.schedule_traffic(out);
+                    let from = flight.envelope.from.peer();
+                    self.with_network(|network, now, out| network.reset(now, from, flight.to, out));
                 }
                 Arrival::Deliver { down_first } => {
                     if let Some(peer) = down_first {
@@ -486,9 +485,7 @@ impl<S: Spawn> World<S> {
         // The end of a dialled connection is used once.
         if let Some(life) = self.life_mut(to).filter(|life| life.me != to) {
             life.addresses.retain(|of| *of != to.incarnation);
-            let mut out = Vec::new();
-            self.network.leave(self.now, to, &mut out);
-            self.schedule_traffic(out);
+            self.with_network(|network, now, out| network.leave(now, to, out));
         }
     }
 
@@ -573,10 +570,7 @@ impl<S: Spawn> World<S> {
         let Some(life) = self.life_mut(me) else { return };
         match effect {
             Effect::Send(envelope) => {
-                let mut out = core::mem::take(&mut self.traffic);
-                self.network.send(self.now, envelope, &mut out);
-                self.schedule_traffic(out.drain(..));
-                self.traffic = out;
+                self.with_network(|network, now, out| network.send(now, envelope, out));
             }
             Effect::Dial(node) => {
                 let at = self.now.plus_ns(4 * self.profile.network.latency_ns);
@@ -653,10 +647,17 @@ impl<S: Spawn> World<S> {
         self.queue.push(Reverse(Turn::new(at, self.schedule.next(), slot)));
     }
 
-    fn schedule_traffic(&mut self, traffic: impl IntoIterator<Item = (Moment, Traffic)>) {
-        for (at, traffic) in traffic {
+    /// Calls the network, and schedules the traffic that results.
+    fn with_network(
+        &mut self,
+        call: impl FnOnce(&mut Network, Moment, &mut Vec<(Moment, Traffic)>),
+    ) {
+        let mut out = core::mem::take(&mut self.traffic);
+        call(&mut self.network, self.now, &mut out);
+        for (at, traffic) in out.drain(..) {
             self.schedule_at(at, Event::Traffic(traffic));
         }
+        self.traffic = out;
     }
 
     fn schedule_disk(&mut self, owner: Peer, started: Vec<(Moment, Ticket)>) {

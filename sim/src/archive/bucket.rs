@@ -13,10 +13,9 @@ use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use crate::clock::Moment;
+use crate::clock::{MS, Moment};
 use crate::random::log_uniform;
 
-const MS: u64 = 1_000_000;
 const LATENCY_NS_MIN: u64 = MS / 10;
 /// The location of the cluster's archive.
 pub(super) const LOCATION: &str = "main";

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 use common::{Knobs, NodeId, Prng};
 
 use super::Setup;
-use crate::clock::Moment;
+use crate::clock::{MS, Moment};
 use crate::disk::DiskProfile;
 use crate::faults::Fault;
 use crate::layout::Layout;
@@ -20,7 +20,6 @@ use crate::random::{Randomness, log_uniform};
 use crate::swarm::{Config, FaultRates};
 use crate::world::{Isolation, Profile};
 
-const MS: u64 = 1_000_000;
 const NODES: u64 = 3;
 /// Longer than the client's default timeout of 30 s.
 pub(crate) const OUTAGE_MS: u64 = 35_000;

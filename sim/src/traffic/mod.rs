@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use self::caller::{Calls, START};
 use self::meter::{Counts, MeteredCluster};
+use crate::clock::MS;
 use crate::disk::DiskProfile;
 use crate::layout::Layout;
 use crate::network::NetworkProfile;
@@ -32,7 +33,6 @@ pub const NETWORK_US: u64 = 100;
 /// The same for an fsync.
 pub const FSYNC_US: u64 = 500;
 
-const MS: u64 = 1_000_000;
 const LEADER: NodeId = NodeId(1);
 /// Long enough to fill or drain the commit pipeline.
 const WARM_UP_MS: u64 = 20;

@@ -33,11 +33,11 @@ impl<S: Spawn> World<S> {
         self.trace.event(self.now, node.0, 2);
         self.trace.line(self.now, || format!("{me:?} ends: {crash:?}"));
         self.happened.push(Happened::Crashed(me, crash));
-        let mut out = Vec::new();
         for incarnation in addresses {
-            self.network.leave(self.now, Peer { node, incarnation }, &mut out);
+            self.with_network(|network, now, out| {
+                network.leave(now, Peer { node, incarnation }, out)
+            });
         }
-        self.schedule_traffic(out);
         // Its host is still there to refuse connections.
         if crash == Crash::Kill && node.0 < FIRST_CLIENT {
             let at = self.now.plus_ns(3 * self.profile.network.latency_ns);
@@ -108,17 +108,13 @@ impl<S: Spawn> World<S> {
     /// Breaks the connection between two nodes.
     pub fn reset(&mut self, a: NodeId, b: NodeId) {
         self.trace.line(self.now, || format!("{a} and {b} lose their connection"));
-        let mut out = Vec::new();
-        self.network.reset_nodes(self.now, a, b, &mut out);
-        self.schedule_traffic(out);
+        self.with_network(|network, now, out| network.reset_nodes(now, a, b, out));
     }
 
     /// Loses what is sent from one node to the other for a while.
     pub fn cut(&mut self, from: NodeId, to: NodeId, ns: u64) {
         self.trace.line(self.now, || format!("{from} can't reach {to} for {} ms", ns / 1_000_000));
-        let mut out = Vec::new();
-        self.network.cut(self.now, from, to, self.now.plus_ns(ns), &mut out);
-        self.schedule_traffic(out);
+        self.with_network(|network, now, out| network.cut(now, from, to, now.plus_ns(ns), out));
     }
 
     /// Holds back what is sent from one node to the other for a while.
