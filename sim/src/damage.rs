@@ -13,7 +13,7 @@
 use common::machine::Halt;
 use common::{Endpoint, Note, Peer};
 
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 
 /// What the simulator did to a node's disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -56,12 +56,10 @@ pub fn judge_halt(peer: Peer, halt: &Halt, condition: Condition) -> Result<Remed
 pub fn judge_note(from: Endpoint, note: &Note, condition: Condition) -> Result<(), Violation> {
     match note {
         Note::Opened { .. } if condition.is_foreign => {
-            let detail = format!("{from:?} opens the log of another node");
-            Err(Violation { rule: "O7.foreign", detail })
+            violated!("O7.foreign", "{from:?} opens the log of another node")
         }
         Note::Warning { code: "corrupt_block" | "log_damaged", detail } if !condition.is_harmed => {
-            let detail = format!("{from:?} calls whole data damaged: {detail}");
-            Err(Violation { rule: "O7.whole", detail })
+            violated!("O7.whole", "{from:?} calls whole data damaged: {detail}")
         }
         _ => Ok(()),
     }

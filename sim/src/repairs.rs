@@ -13,7 +13,7 @@ use common::{NodeId, StreamId, Version};
 
 use crate::atlas::{Atlas, Block};
 use crate::disk::Disk;
-use crate::oracle::{Oracles, Violation};
+use crate::oracle::{Oracles, Violation, violated};
 
 /// Checks a repair.
 ///
@@ -30,8 +30,7 @@ pub(crate) fn judge(
     let mut blocks = atlas.blocks(node, version).into_iter();
     let is_it = |block: &Block| block.stream == stream && reads_well(disk, block);
     let Some(block) = blocks.find(is_it) else {
-        let detail = format!("{} was repaired and does not read as it was written", name());
-        return Err(Violation { rule: "O7.mended", detail });
+        violated!("O7.mended", "{} was repaired and does not read as it was written", name());
     };
     let (first, end) = pages(&block);
     for page in first..end {
@@ -46,9 +45,11 @@ pub(crate) fn judge(
             let held = held.and_then(|held| held.get(from..from + piece.len()).map(<[u8]>::to_vec));
             if held.as_deref() != Some(&piece[..]) {
                 let file = block.file;
-                let detail =
-                    format!("{} was repaired, and {file:?} is not the same at {at}", name());
-                return Err(Violation { rule: "O7.around", detail });
+                violated!(
+                    "O7.around",
+                    "{} was repaired, and {file:?} is not the same at {at}",
+                    name()
+                );
             }
         }
     }

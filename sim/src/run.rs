@@ -51,7 +51,7 @@ use crate::cluster::Spawner;
 use crate::edits::Edits;
 use crate::faults::{self, Decision, Fault, Later, Struck};
 use crate::observe::ConsumerId;
-use crate::oracle::{Oracles, Probe, Violation};
+use crate::oracle::{Oracles, Probe, Violation, violated};
 use crate::random::Randomness;
 use crate::swarm::Config;
 use crate::workload::{FIRST_CLIENT, Shared, SharedHandle};
@@ -401,8 +401,11 @@ impl Run {
         let deadline = self.world.now().plus_ns(ms_max * MS);
         while !holds(self) {
             if self.world.now() >= deadline {
-                let detail = format!("{what} not within {ms_max} ms: {}", self.lines().join("; "));
-                return Err(Violation { rule: "O16.liveness", detail });
+                violated!(
+                    "O16.liveness",
+                    "{what} not within {ms_max} ms: {}",
+                    self.lines().join("; ")
+                );
             }
             self.advance(LOOK_MS)?;
         }

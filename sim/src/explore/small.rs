@@ -31,7 +31,7 @@ use super::digest::{Digest, digest_of};
 use super::letter::{Choice, Letter, Name, Trouble};
 use crate::clock::Moment;
 use crate::disk::{Crash, Disk, DiskProfile, Ticket};
-use crate::oracle::{Oracles, Probe, Violation};
+use crate::oracle::{Oracles, Probe, Violation, violated};
 use crate::workload::FIRST_CLIENT;
 use crate::world::Happened;
 
@@ -507,8 +507,7 @@ impl Small {
             }
             NodeOutput::Register(request) => self.ask(node, request),
             NodeOutput::Halt(halt) => {
-                let detail = format!("{:?}: {halt:?}", self.live(node));
-                return Err(Violation { rule: "halted", detail });
+                violated!("halted", "{:?}: {halt:?}", self.live(node));
             }
             NodeOutput::Note(from, note) => self.note(from, note)?,
             NodeOutput::Mark(_) | NodeOutput::Members(_) => {}

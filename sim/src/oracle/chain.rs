@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::{Endpoint, Epoch, NodeId, Note, Version};
 
 use super::facts::Facts;
-use super::{Judged, demand};
+use super::{Judged, demand, raise, violated};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Chain {
@@ -28,7 +28,7 @@ impl Chain {
                 self.assigned(from, *epoch, *previous, *version, facts)
             }
             Note::Decided { epoch, previous, version, .. } => {
-                let at = self.decided.entry((from, *epoch)).or_insert(begin(*epoch, facts));
+                let at = self.decided.entry((from, *epoch)).or_insert(facts.begin(*epoch));
                 demand!(
                     "I1.resolver",
                     *at == *previous,
@@ -45,7 +45,7 @@ impl Chain {
                     "{from:?} takes {version} of {epoch}, but is locked for {locked}"
                 );
                 let key = (from.node, *epoch);
-                let at = self.accepted.entry(key).or_insert(begin(*epoch, facts));
+                let at = self.accepted.entry(key).or_insert(facts.begin(*epoch));
                 demand!(
                     "I1.log_server",
                     *at == *previous,
@@ -72,8 +72,7 @@ impl Chain {
                 Ok(())
             }
             Note::Locked { epoch, .. } => {
-                let locked = self.locked.entry(from.node).or_default();
-                *locked = (*locked).max(*epoch);
+                raise(&mut self.locked, from.node, *epoch);
                 Ok(())
             }
             _ => Ok(()),
@@ -93,8 +92,7 @@ impl Chain {
         facts: &Facts,
     ) -> Judged {
         let Some(beginning) = facts.beginning(epoch) else {
-            demand!("I1.unknown_epoch", false, "{version} in {epoch}, which has no beginning");
-            return Ok(());
+            violated!("I1.unknown_epoch", "{version} in {epoch}, which has no beginning");
         };
         let sequencer = *self.sequencers.entry(epoch).or_insert(from);
         demand!("I1.one_sequencer", sequencer == from, "{epoch}: {sequencer:?} and {from:?}");
@@ -151,12 +149,6 @@ impl Chain {
         if found == Some(previous) {
             return Ok(());
         }
-        let detail =
-            format!("{from:?} takes {previous} -> {version} of {epoch}; handed out: {found:?}");
-        Err(super::Violation { rule, detail })
+        violated!(rule, "{from:?} takes {previous} -> {version} of {epoch}; handed out: {found:?}")
     }
-}
-
-fn begin(epoch: Epoch, facts: &Facts) -> Version {
-    facts.beginning(epoch).map_or(Version::ZERO, |beginning| beginning.recovery_version)
 }

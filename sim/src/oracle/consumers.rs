@@ -7,7 +7,7 @@ use common::{Endpoint, Note, Offset, StreamId, Version};
 
 use super::facts::Facts;
 use super::offsets::Offsets;
-use super::{Judged, demand};
+use super::{Judged, demand, violated};
 use crate::observe::{ConsumerId, Observation, SeenBlock};
 
 #[derive(Clone, Debug, Default)]
@@ -99,8 +99,7 @@ impl Consumers {
         offsets: &Offsets,
     ) -> Judged {
         let Some(mut consumer) = self.consumers.remove(&id) else {
-            demand!("O11.stranger", false, "{id:?} never subscribed");
-            return Ok(());
+            violated!("O11.stranger", "{id:?} never subscribed");
         };
         let at = consumer.through;
         demand!(

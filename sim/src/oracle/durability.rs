@@ -10,7 +10,7 @@ use common::{Endpoint, Epoch, NodeId, Note, Role, StreamId, Version};
 
 use super::facts::Facts;
 use super::frames::frames_in;
-use super::{Judged, Probe, demand};
+use super::{Judged, Probe, demand, violated};
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
@@ -235,10 +235,10 @@ impl Server {
                 probe.would_survive(node, place.file, place.offset, place.bytes)
             });
             if !survives {
-                let detail = format!(
+                violated!(
+                    rule,
                     "{node} says that {through} is durable, but would lose {version} of {epoch} at {place:?}"
                 );
-                return Err(super::Violation { rule, detail });
             }
             self.copied.remove(version);
             self.unproven.pop_first();

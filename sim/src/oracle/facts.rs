@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::{Endpoint, Epoch, NodeId, Note, Role, Version};
 
-use super::{Judged, Probe, demand};
+use super::{Judged, Probe, demand, raise, violated};
 
 /// How an epoch began.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +40,7 @@ impl Facts {
                 self.began(*epoch, *recovery_version, *first_version)
             }
             Note::Assigned { epoch, version, .. } => {
-                let newest = self.assigned.entry(*version).or_default();
-                *newest = (*newest).max(*epoch);
+                raise(&mut self.assigned, *version, *epoch);
                 Ok(())
             }
             Note::GenerationWritten { epoch } => self.written(*epoch, probe),
@@ -51,8 +50,7 @@ impl Facts {
                 Ok(())
             }
             Note::Durable { epoch, version } => {
-                let entry = self.durable.entry((*epoch, from.node)).or_default();
-                *entry = (*entry).max(*version);
+                raise(&mut self.durable, (*epoch, from.node), *version);
                 Ok(())
             }
             Note::Delivered { through, .. } => {
@@ -86,8 +84,7 @@ impl Facts {
                     "{client:?} {request} was {earlier:?} and is {position}"
                 );
                 self.acknowledged_count += u64::from(earlier.is_none());
-                let highest = self.acknowledged.entry(*epoch).or_default();
-                *highest = (*highest).max(position.version);
+                raise(&mut self.acknowledged, *epoch, position.version);
                 Ok(())
             }
             _ => Ok(()),
@@ -97,6 +94,11 @@ impl Facts {
     /// Where an epoch began, inclusive.
     pub(super) fn recovery_version(&self, epoch: Epoch) -> Option<Version> {
         self.beginnings.get(&epoch).map(|beginning| beginning.recovery_version)
+    }
+
+    /// The same, or zero if the epoch has not begun.
+    pub(super) fn begin(&self, epoch: Epoch) -> Version {
+        self.recovery_version(epoch).unwrap_or_default()
     }
 
     fn began(&mut self, epoch: Epoch, rv: Version, first: Version) -> Judged {
@@ -138,8 +140,7 @@ impl Facts {
         let state = probe.register();
         let found = state.generations.iter().find(|generation| generation.epoch >= epoch);
         let Some(generation) = found else {
-            demand!("I10.register", false, "{epoch} is not in the register: {state:?}");
-            return Ok(());
+            violated!("I10.register", "{epoch} is not in the register: {state:?}");
         };
         self.written.insert(epoch, generation.log_servers.iter().copied().collect());
         Ok(())
@@ -178,8 +179,7 @@ impl Facts {
 
     /// How far a log server has announced itself durable in an epoch; at least where the epoch began.
     pub(super) fn durable(&self, epoch: Epoch, node: NodeId) -> Version {
-        let begin = self.beginning(epoch).map_or(Version::ZERO, |begin| begin.recovery_version);
-        self.durable.get(&(epoch, node)).copied().unwrap_or_default().max(begin)
+        self.durable.get(&(epoch, node)).copied().unwrap_or_default().max(self.begin(epoch))
     }
 
     /// The highest version that is truly committed: durable on all log servers of the newest generation that

@@ -6,7 +6,7 @@ use common::{Code, IdempotencyId, KeyRange, Offset, Position, Ranges, StreamId, 
 
 use super::consumers::Consumers;
 use super::serial::LastWrites;
-use super::{Judged, demand};
+use super::{Judged, demand, violated};
 use crate::observe::{Observation, Submission, TxnId};
 
 #[derive(Clone, Debug)]
@@ -39,8 +39,7 @@ impl History {
             Observation::Submitted(submission) => self.submitted(submission),
             Observation::Committed { txn, position, offsets } => {
                 let Some(entry) = self.entries.get_mut(txn) else {
-                    demand!("O5.stranger", false, "{txn:?} was never submitted");
-                    return Ok(());
+                    violated!("O5.stranger", "{txn:?} was never submitted");
                 };
                 entry.open_attempts = entry.open_attempts.saturating_sub(1);
                 let now = (*position, offsets.clone());
@@ -58,8 +57,7 @@ impl History {
             }
             Observation::NotCommitted { txn, code, version } => {
                 let Some(entry) = self.entries.get_mut(txn) else {
-                    demand!("O5.stranger", false, "{txn:?} was never submitted");
-                    return Ok(());
+                    violated!("O5.stranger", "{txn:?} was never submitted");
                 };
                 entry.open_attempts = entry.open_attempts.saturating_sub(1);
                 if *code == Code::Conflict {
@@ -240,12 +238,7 @@ impl Entry {
             return Ok(());
         }
         let Some(found) = found else {
-            demand!(
-                "O5.lost",
-                false,
-                "{txn:?} was acknowledged at {position} and is not in the log"
-            );
-            return Ok(());
+            violated!("O5.lost", "{txn:?} was acknowledged at {position} and is not in the log");
         };
         demand!(
             "O5.moved",
@@ -277,9 +270,11 @@ fn find_all(consumers: &Consumers) -> Result<BTreeMap<TxnId, Found>, super::Viol
             let position = Position { version: block.version, index: section.index };
             let found = all.entry(txn).or_insert_with(|| Found { position, sections: Vec::new() });
             if found.position != position {
-                let detail =
-                    format!("{txn:?} is in the log at {} and at {position}", found.position);
-                return Err(super::Violation { rule: "I16.twice", detail });
+                violated!(
+                    "I16.twice",
+                    "{txn:?} is in the log at {} and at {position}",
+                    found.position
+                );
             }
             found.sections.push((block.stream, base, section.record_count));
         }

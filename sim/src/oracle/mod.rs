@@ -51,11 +51,19 @@ pub struct Violation {
 
 type Judged = Result<(), Violation>;
 
+/// Stops with a violation.
+macro_rules! violated {
+    ($rule:expr, $($detail:tt)+) => {
+        return Err($crate::oracle::Violation { rule: $rule, detail: format!($($detail)+) })
+    };
+}
+pub(crate) use violated;
+
 /// Stops with a violation unless a condition holds.
 macro_rules! demand {
     ($rule:literal, $condition:expr, $($detail:tt)+) => {
         if !$condition {
-            return Err($crate::oracle::Violation { rule: $rule, detail: format!($($detail)+) });
+            $crate::oracle::violated!($rule, $($detail)+);
         }
     };
 }
@@ -208,4 +216,9 @@ impl Oracles {
         self.reads.observe(client, observation, &self.facts)?;
         self.history.observe(observation)
     }
+}
+
+/// Keeps the highest value for each key.
+fn raise<K: Ord, V: Ord + Copy>(map: &mut BTreeMap<K, V>, key: K, value: V) {
+    map.entry(key).and_modify(|known| *known = value.max(*known)).or_insert(value);
 }

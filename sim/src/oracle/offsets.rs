@@ -73,7 +73,8 @@ impl Offsets {
             );
             return Ok(());
         }
-        let next = self.next_offset(epoch, stream, Version::MAX, facts);
+        let newest = self.newest_first(epoch, stream, facts).next();
+        let next = newest.map_or(Offset::ZERO, |(_, (base, count))| base.plus(u64::from(count)));
         demand!(
             "I12.dense",
             base == next && count > 0,
@@ -97,39 +98,24 @@ impl Offsets {
     }
 
     /// The blocks of a stream in an epoch's branch, and in those that it has grown out of.
-    pub(super) fn history(&self, mut epoch: Epoch, stream: StreamId, facts: &Facts) -> Blocks {
-        let (mut blocks, mut through) = (Blocks::new(), Version::MAX);
-        loop {
-            blocks.extend(
-                self.branches.get(&(epoch, stream)).into_iter().flat_map(|of| of.range(..=through)),
-            );
-            let Some(beginning) = facts.beginning(epoch).filter(|of| of.parent < epoch) else {
-                return blocks;
-            };
-            (epoch, through) = (beginning.parent, through.min(beginning.recovery_version));
-        }
+    pub(super) fn history(&self, epoch: Epoch, stream: StreamId, facts: &Facts) -> Blocks {
+        self.newest_first(epoch, stream, facts).collect()
     }
 
-    fn next_offset(
+    /// The blocks of an epoch's branch, then those of its ancestors.
+    fn newest_first(
         &self,
-        mut epoch: Epoch,
+        epoch: Epoch,
         stream: StreamId,
-        mut through: Version,
         facts: &Facts,
-    ) -> Offset {
-        loop {
-            if let Some(branch) = self.branches.get(&(epoch, stream))
-                && let Some((_, (base, count))) = branch.range(..=through).next_back()
-            {
-                return base.plus(u64::from(*count));
-            }
-            match facts.beginning(epoch) {
-                Some(beginning) if beginning.parent < epoch => {
-                    through = through.min(beginning.recovery_version);
-                    epoch = beginning.parent;
-                }
-                _ => return Offset::ZERO,
-            }
-        }
+    ) -> impl Iterator<Item = (Version, (Offset, u32))> {
+        let ancestry = core::iter::successors(Some((epoch, Version::MAX)), |&(epoch, through)| {
+            let beginning = facts.beginning(epoch).filter(|beginning| beginning.parent < epoch)?;
+            Some((beginning.parent, through.min(beginning.recovery_version)))
+        });
+        let branches = ancestry.filter_map(move |(epoch, through)| {
+            Some(self.branches.get(&(epoch, stream))?.range(..=through).rev())
+        });
+        branches.flatten().map(|(version, block)| (*version, *block))
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::{Endpoint, Epoch, NodeId, Note, Offset, Peer, StreamId, Version};
 
 use super::facts::Facts;
-use super::{Judged, demand};
+use super::{Judged, demand, raise};
 use crate::observe::Observation;
 
 #[derive(Clone, Debug, Default)]
@@ -47,8 +47,7 @@ impl Trims {
     }
 
     pub(super) fn allow_eviction(&mut self, node: NodeId, stream: StreamId, through: Version) {
-        let freed = self.persisted.entry((node, stream)).or_default();
-        *freed = through.max(*freed);
+        raise(&mut self.persisted, (node, stream), through);
     }
 
     /// Whether a block was neither trimmed nor evicted.
@@ -63,8 +62,7 @@ impl Trims {
             Note::Trimmed { stream, through: Version::MAX, .. } => {
                 // It may move here again, with another replica's trim, and its new blocks must then stay.
                 let last = self.last.get(&from.node).copied().unwrap_or_default();
-                let released = self.persisted.entry((from.node, *stream)).or_default();
-                *released = last.max(*released);
+                raise(&mut self.persisted, (from.node, *stream), last);
                 self.noted.remove(&(from.node, *stream));
                 Ok(())
             }
@@ -78,8 +76,7 @@ impl Trims {
                 self.judge_cursors(from, *stream, *through)?;
                 let new = (*through, *first_offset);
                 let old = self.noted.insert((from.node, *stream), new).unwrap_or_default();
-                let possible = self.persisted.entry((from.node, *stream)).or_default();
-                *possible = (*possible).max(*through);
+                raise(&mut self.persisted, (from.node, *stream), *through);
                 let forward = old.0 <= new.0 && old.1 <= new.1;
                 demand!(
                     "I13.backwards",
@@ -101,8 +98,7 @@ impl Trims {
             // A trim that a crash has interrupted may have become durable without a word.
             Note::Opened { .. } => {
                 for (stream, asked) in &self.asked {
-                    let old = self.persisted.entry((from.node, *stream)).or_default();
-                    *old = (*old).max(*asked);
+                    raise(&mut self.persisted, (from.node, *stream), *asked);
                 }
                 Ok(())
             }
@@ -141,8 +137,7 @@ impl Trims {
     pub(super) fn observe(&mut self, client: Peer, observation: &Observation) -> Judged {
         match observation {
             Observation::AskedTrim { stream, through } => {
-                let asked = self.asked.entry(*stream).or_default();
-                *asked = (*asked).max(*through);
+                raise(&mut self.asked, *stream, *through);
             }
             Observation::CursorCreated { stream, name, through } => {
                 let key = (*stream, name.clone());
@@ -162,8 +157,7 @@ impl Trims {
             }
             Observation::AskedCursor { stream, name, through } => {
                 let key = (*stream, name.clone());
-                let place = self.advanced.entry(key.clone()).or_default();
-                *place = (*place).max(*through);
+                raise(&mut self.advanced, key.clone(), *through);
                 if let Some(place) = self.cursors.get_mut(&key) {
                     *place = (*place).max(*through);
                 }

@@ -20,7 +20,7 @@ use super::{LIVENESS_MS, MS, Run, Turn};
 use crate::bad_disk::Target;
 use crate::disk::Crash;
 use crate::faults::Later;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 use crate::world::Happened;
 
 /// Ends a run without failing it; counted with the faults.
@@ -205,10 +205,7 @@ impl Run {
         let has_lost = |node: &NodeId| self.oracles.announced(generation.epoch, *node) > version;
         if servers().any(|node| is_damaged(node) && answer(node) == Some(version) && has_lost(node))
         {
-            return Err(Violation {
-                rule: BEYOND_PROMISE,
-                detail: format!("{epoch} begins at {version}"),
-            });
+            violated!(BEYOND_PROMISE, "{epoch} begins at {version}");
         }
         Ok(())
     }

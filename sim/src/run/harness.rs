@@ -16,7 +16,7 @@ use crate::harness::{
     Action, Body, Cause, FailureKind, FaultId, Faults, OUTAGE_MS, Plan, Setup, State, TestOutcome,
     configure,
 };
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 use crate::random::Randomness;
 use crate::tasks::WAKE;
 use crate::timeline::Recorder;
@@ -113,8 +113,7 @@ impl Run {
             self.act(&mut driver, action)?;
             self.judge()?;
         }
-        let detail = format!("processes woke each other {ACTIONS_MAX} times while no time passed");
-        Err(Violation { rule: HANG, detail })
+        violated!(HANG, "processes woke each other {ACTIONS_MAX} times while no time passed")
     }
 
     /// Ends with a violation in any case: [`OVER`] if the test has a result.
@@ -139,11 +138,11 @@ impl Run {
             self.advance(SLICE_MS)?;
         }
         let names: Vec<_> = state.processes().into_iter().map(|node| state.name(node)).collect();
-        let detail = format!(
+        violated!(
+            HANG,
             "the test did not end within its time_limit of {time_limit:?} of virtual time; \
              processes that have not ended: {names:?}"
-        );
-        Err(Violation { rule: HANG, detail })
+        )
     }
 
     fn schedule_due_faults(&mut self, driver: &mut Driver) {

@@ -11,7 +11,7 @@ use crate::damage::{self, Condition, Remedy};
 use crate::disk::Crash;
 use crate::faults::Later;
 use crate::observe::Observation;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 use crate::repairs;
 use crate::world::Happened;
 
@@ -21,8 +21,7 @@ impl Run {
         let (events, now) = (self.world.trace().event_count(), self.world.now());
         let (since, before) = self.window;
         if events - before > WINDOW_EVENTS_MAX || events > EVENTS_MAX {
-            let detail = format!("{} events between {since:?} and {now:?}", events - before);
-            return Err(Violation { rule: "O15.storm", detail });
+            violated!("O15.storm", "{} events between {since:?} and {now:?}", events - before);
         }
         if now.0 - since.0 > WINDOW_MS * MS {
             self.window = (now, events);
@@ -97,8 +96,11 @@ impl Run {
         let notice_ms = self.config.profile.network.idle_ns / MS;
         let allowed_ms = STALL_CALM_MS.max(notice_ms);
         if mark == Mark::PipelineStalled && calm_for_ms.is_some_and(|ms| ms > allowed_ms) {
-            let detail = format!("the pipeline stalls without faults: {}", self.lines().join("; "));
-            return Err(Violation { rule: "O16.stall", detail });
+            violated!(
+                "O16.stall",
+                "the pipeline stalls without faults: {}",
+                self.lines().join("; ")
+            );
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use common::{Code, NodeId};
 use self::scenario::{Bounds, Impairment, Scenario, Wave};
 use super::{LOOK_MS, MS, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::disk::Crash;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 use crate::timeline::Recorder;
 
 const BASELINE_MS: u64 = 1_000;
@@ -134,9 +134,12 @@ impl Run {
     fn judge_bulk_bytes(&mut self) -> Result<(), Violation> {
         for (from, to, bulk) in self.world.network_mut().bulk_bytes() {
             if bulk.sent > bulk.needed * 3 / 2 + REPEATED_BYTES_MAX {
-                let detail =
-                    format!("{from} sent {} bytes to {to}, for {}", bulk.sent, bulk.needed);
-                return Err(Violation { rule: "O20.bytes", detail });
+                violated!(
+                    "O20.bytes",
+                    "{from} sent {} bytes to {to}, for {}",
+                    bulk.sent,
+                    bulk.needed
+                );
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 use common::{Endpoint, Note, Role};
 
 use super::Run;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 
 impl Run {
     pub(super) fn judge_answers(&self, from: Endpoint, note: &Note) -> Result<(), Violation> {
@@ -23,8 +23,7 @@ impl Run {
                 if epoch == last.epoch
                     && domain_count("Confirmed", epoch) < usize::from(last.replication) =>
             {
-                let detail = format!("{from:?} answers before enough log servers confirm {epoch}");
-                Err(Violation { rule: "I4.quorum", detail })
+                violated!("I4.quorum", "{from:?} answers before enough log servers confirm {epoch}")
             }
             Note::RoleChanged { role: Role::LogServer, epoch, began: true }
                 if epoch == last.epoch.plus(1)
@@ -34,9 +33,10 @@ impl Run {
                         .next()
                         .is_none() =>
             {
-                let detail =
-                    format!("{from:?} returns in {epoch} without a locked replica's trims");
-                Err(Violation { rule: "I13.returned", detail })
+                violated!(
+                    "I13.returned",
+                    "{from:?} returns in {epoch} without a locked replica's trims"
+                )
             }
             _ => Ok(()),
         }
@@ -53,9 +53,10 @@ impl Run {
             seats.configuration().min_replicas.unwrap_or(self.config.knobs.min_replicas as u8);
         let count = usize::from(last.replication) - seats.domain_count(last.absent.iter().copied());
         if count < usize::from(minimum.min(last.replication)) {
-            let detail =
-                format!("{epoch} acknowledges on {count} replicas; the minimum is {minimum}");
-            return Err(Violation { rule: "O20.replicas", detail });
+            violated!(
+                "O20.replicas",
+                "{epoch} acknowledges on {count} replicas; the minimum is {minimum}"
+            );
         }
         Ok(())
     }

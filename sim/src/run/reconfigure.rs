@@ -12,7 +12,7 @@ use common::{Endpoint, Incarnation, Mark, NodeId, Offset, Prng, RequestId, Role,
 use super::{AFTER_CHAOS_MS, LIVENESS_MS, OPERATOR, Run, Turn};
 use crate::cluster::RunProcess;
 use crate::faults;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 
 /// A request that changes nothing, or is refused, is given up after so many tries.
 const TRIES_MAX: u64 = 10;
@@ -138,8 +138,7 @@ impl Run {
         let states =
             if is_open { core::slice::from_ref(last) } else { &self.register_backups[since..] };
         if states.iter().all(|state| holders(state, stream).contains(&node)) {
-            let detail = format!("{node} releases {stream}, which it holds in {last:?}");
-            return Err(Violation { rule: "I18.released", detail });
+            violated!("I18.released", "{node} releases {stream}, which it holds in {last:?}");
         }
         Ok(())
     }
