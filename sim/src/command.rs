@@ -20,6 +20,8 @@ use sim::run::{Options, Outcome, run, run_archive, run_kafka, run_liveness, run_
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
+/// The exit code when a command cannot run.
+const USAGE: u8 = 2;
 /// Lines of a trace that a replay prints when it fails, without `--trace`.
 const TAIL_LINES: usize = 60;
 
@@ -162,42 +164,40 @@ impl Command {
     pub(crate) fn carry_out(self) -> ExitCode {
         // The failure itself says what a panic said; the hook's text would only mix threads.
         std::panic::set_hook(Box::new(remember_panic));
-        match self.verb {
+        self.run().unwrap_or_else(|error| {
+            say(&error);
+            ExitCode::from(USAGE)
+        })
+    }
+
+    fn run(self) -> Result<ExitCode, String> {
+        Ok(match self.verb {
             Verb::Run(args) => batch::run_seeds(&args),
             Verb::Soak(args) => batch::soak(&args),
             Verb::Replay { seed, trace, html, edits, bug, damage, clients } => {
-                match replay_options(edits.as_deref(), bug.as_deref()) {
-                    Ok(options) => replay(
-                        Mode::new(clients),
-                        seed,
-                        trace,
-                        html.map(|path| path.unwrap_or_else(|| format!("seed-{seed}.html").into())),
-                        &Options { without_damage: !damage, ..options },
-                    ),
-                    Err(what) => {
-                        say(&what);
-                        ExitCode::from(2)
-                    }
-                }
+                let options = replay_options(edits.as_deref(), bug.as_deref(), damage)?;
+                let html =
+                    html.map(|path| path.unwrap_or_else(|| format!("seed-{seed}.html").into()));
+                replay(Mode::new(clients), seed, trace, html, &options)?
             }
-            Verb::Shrink(args) => minimize::shrink_seed(&args),
-            Verb::Bugs(args) => bugs::find_bugs(&args),
-            Verb::Explore(args) => explore::explore_scopes(&args),
+            Verb::Shrink(args) => minimize::shrink_seed(&args)?,
+            Verb::Bugs(args) => bugs::find_bugs(&args)?,
+            Verb::Explore(args) => explore::explore_scopes(&args)?,
             Verb::Bench { seeds, think_ms } => batch::bench(seeds, think_ms),
-            Verb::Traffic(args) => traffic::count_traffic(&args),
+            Verb::Traffic(args) => traffic::count_traffic(&args)?,
             Verb::Hashes { seeds } => batch::print_hashes(seeds),
             Verb::Marks { seeds, jobs } => list_marks(seeds, jobs),
-        }
+        })
     }
 }
 
-fn replay_options(edits: Option<&str>, bug: Option<&str>) -> Result<Options, String> {
+fn replay_options(edits: Option<&str>, bug: Option<&str>, damage: bool) -> Result<Options, String> {
     let edits: Edits = match edits {
         Some(text) => serde_json::from_str(text).map_err(|error| format!("edits: {error}"))?,
         None => Edits::default(),
     };
     let plants = bugs::bug_named(bug)?;
-    Ok(Options { edits, plants, with_text: true, without_damage: false })
+    Ok(Options { edits, plants, with_text: true, without_damage: !damage })
 }
 
 static LAST_PANIC: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
@@ -232,16 +232,11 @@ fn replay(
     trace: bool,
     html: Option<PathBuf>,
     options: &Options,
-) -> ExitCode {
+) -> Result<ExitCode, String> {
     let outcome = match html {
         None => mode.run(seed, options),
-        Some(path) => match timeline::draw(mode, seed, options, &path) {
-            Ok(outcome) => outcome,
-            Err(error) => {
-                say(&format!("--html: cannot write {path:?}: {error}"));
-                return ExitCode::from(2);
-            }
-        },
+        Some(path) => timeline::draw(mode, seed, options, &path)
+            .map_err(|error| format!("--html: cannot write {path:?}: {error}"))?,
     };
     say(&outcome.config);
     let skip = match (trace, &outcome.failure) {
@@ -258,10 +253,10 @@ fn replay(
         outcome.trace_hash
     ));
     match outcome.failure {
-        None => ExitCode::SUCCESS,
+        None => Ok(ExitCode::SUCCESS),
         Some(failure) => {
             say(&format!("FAIL {}: {} {}", failure.rule, failure.detail, panic_place()));
-            ExitCode::from(FAILED)
+            Ok(ExitCode::from(FAILED))
         }
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn bug_named(id: Option<&str>) -> Result<InjectedBugs, String> {
     Ok(bug.plants)
 }
 
-pub(super) fn find_bugs(args: &BugsArgs) -> ExitCode {
+pub(super) fn find_bugs(args: &BugsArgs) -> Result<ExitCode, String> {
     if !cfg!(feature = "plants") {
         return run_with_bugs();
     }
@@ -122,7 +122,7 @@ pub(super) fn find_bugs(args: &BugsArgs) -> ExitCode {
     if args.output == Output::Text {
         say(&format!("{} of {} found by the expected oracle", all.len() - missed, all.len()));
     }
-    if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
+    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
 }
 
 fn line(found: &Found) -> String {
@@ -191,20 +191,13 @@ fn is_of(rule: &str, oracle: &str) -> bool {
 
 /// Injected bugs need the feature `plants`, so that no other build has them. If cargo started this process,
 /// runs the same command again with that feature.
-fn run_with_bugs() -> ExitCode {
-    let Some(cargo) = std::env::var_os("CARGO") else {
-        say(
-            "this build has no injected bugs: cargo run --profile sim -p sim --features plants -- bugs",
-        );
-        return ExitCode::from(2);
-    };
+fn run_with_bugs() -> Result<ExitCode, String> {
+    let cargo = std::env::var_os("CARGO").ok_or(
+        "this build has no injected bugs: cargo run --profile sim -p sim --features plants -- bugs",
+    )?;
     let mut command = std::process::Command::new(cargo);
     command.args(["run", "--quiet", "--profile", "sim", "-p", "sim", "--features", "plants", "--"]);
-    match command.args(std::env::args_os().skip(1)).status() {
-        Ok(status) => ExitCode::from(u8::try_from(status.code().unwrap_or(1)).unwrap_or(1)),
-        Err(error) => {
-            say(&format!("cargo: {error}"));
-            ExitCode::from(2)
-        }
-    }
+    command.args(std::env::args_os().skip(1));
+    let status = command.status().map_err(|error| format!("cargo: {error}"))?;
+    Ok(ExitCode::from(u8::try_from(status.code().unwrap_or(1)).unwrap_or(1)))
 }

@@ -39,16 +39,9 @@ pub(super) struct ExploreArgs {
     output: Output,
 }
 
-pub(super) fn explore_scopes(args: &ExploreArgs) -> ExitCode {
-    let searches = match searches(args) {
-        Ok(searches) => searches,
-        Err(what) => {
-            say(&what);
-            return ExitCode::from(2);
-        }
-    };
+pub(super) fn explore_scopes(args: &ExploreArgs) -> Result<ExitCode, String> {
     let mut all = Vec::new();
-    for search in searches {
+    for search in searches(args)? {
         let started = Instant::now();
         let explored = explore(&search);
         if args.output == Output::Text {
@@ -60,7 +53,7 @@ pub(super) fn explore_scopes(args: &ExploreArgs) -> ExitCode {
         say(&serde_json::to_string(&all).expect("plain data serializes"));
     }
     let is_good = all.iter().all(|explored| explored.broken.is_none());
-    if is_good { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
+    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
 }
 
 fn searches(args: &ExploreArgs) -> Result<Vec<Search>, String> {

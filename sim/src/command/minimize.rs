@@ -20,18 +20,12 @@ pub(super) struct ShrinkArgs {
     bug: Option<String>,
 }
 
-pub(super) fn shrink_seed(args: &ShrinkArgs) -> ExitCode {
-    let plants = match bugs::bug_named(args.bug.as_deref()) {
-        Ok(plants) => plants,
-        Err(what) => {
-            say(&what);
-            return ExitCode::from(2);
-        }
-    };
+pub(super) fn shrink_seed(args: &ShrinkArgs) -> Result<ExitCode, String> {
+    let plants = bugs::bug_named(args.bug.as_deref())?;
     let options = Options { plants, ..Options::default() };
     let Some(shrunk) = shrink(args.seed, &options, args.runs) else {
         say(&format!("seed {} does not fail", args.seed));
-        return ExitCode::SUCCESS;
+        return Ok(ExitCode::SUCCESS);
     };
     let lines = &shrunk.outcome.text;
     lines.iter().skip(lines.len().saturating_sub(TAIL_LINES)).for_each(|line| say(line));
@@ -50,5 +44,5 @@ pub(super) fn shrink_seed(args: &ShrinkArgs) -> ExitCode {
     let edits = serde_json::to_string(&shrunk.edits).expect("plain data serializes");
     let bug = args.bug.as_ref().map(|bug| format!(" --bug {bug}")).unwrap_or_default();
     say(&format!("commit={} sim replay {}{bug} --edits '{edits}'", commit(), args.seed));
-    ExitCode::from(FAILED)
+    Ok(ExitCode::from(FAILED))
 }

@@ -39,11 +39,10 @@ pub(super) struct TrafficArgs {
     output: Output,
 }
 
-pub(super) fn count_traffic(args: &TrafficArgs) -> ExitCode {
+pub(super) fn count_traffic(args: &TrafficArgs) -> Result<ExitCode, String> {
     let &TrafficArgs { proxies, streams, duration_ms, .. } = args;
     if let Some(count) = args.log_servers.iter().find(|count| **count < proxies) {
-        say(&format!("--proxies ({proxies}) must be at most --log-servers ({count})"));
-        return ExitCode::from(2);
+        return Err(format!("--proxies ({proxies}) must be at most --log-servers ({count})"));
     }
     let mut all = Vec::new();
     for &log_servers in &args.log_servers {
@@ -52,7 +51,7 @@ pub(super) fn count_traffic(args: &TrafficArgs) -> ExitCode {
             Ok(measurements) => all.extend(measurements),
             Err(detail) => {
                 say(&format!("FAIL with {log_servers} log servers: {detail}"));
-                return ExitCode::from(FAILED);
+                return Ok(ExitCode::from(FAILED));
             }
         }
     }
@@ -60,7 +59,7 @@ pub(super) fn count_traffic(args: &TrafficArgs) -> ExitCode {
         Output::Json => say(&serde_json::to_string(&all).expect("plain data serializes")),
         Output::Text => print_tables(args, &mut all),
     }
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
 fn print_tables(args: &TrafficArgs, all: &mut [Measurement]) {
