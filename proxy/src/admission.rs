@@ -460,7 +460,7 @@ impl Proxy {
     }
 
     /// Passes the lane's transactions to the catalog check in order, until one has to wait there.
-    fn drain_lane(&mut self, cx: &mut Cx<'_>, client: Endpoint, lane: u64) {
+    pub(crate) fn drain_lane(&mut self, cx: &mut Cx<'_>, client: Endpoint, lane: u64) {
         while let Some(state) = self.admission.lane(client, lane)
             && !state.is_at_gate
             && let Some(transaction) = state.waiting.remove(&state.next)
@@ -483,11 +483,6 @@ impl Proxy {
         );
         lane.is_at_gate = false;
         lane.next += 1;
-    }
-
-    /// Resumes a lane whose transaction had to wait in the catalog check.
-    pub(crate) fn drain_lane_of(&mut self, cx: &mut Cx<'_>, client: Endpoint, order: LaneOrder) {
-        self.drain_lane(cx, client, order.lane);
     }
 
     /// Breaks the lane at a failed commit. Later commits that wait in the lane are refused now. The others

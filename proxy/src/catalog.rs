@@ -271,18 +271,18 @@ impl Proxy {
             Err(refusal) => self.refuse_at_gate(cx, transaction, refusal),
         }
         if let Some(order) = lane {
-            self.drain_lane_of(cx, client, order);
+            self.drain_lane(cx, client, order.lane);
         }
     }
 
-    /// Removes the waiting transactions of the clients that `of` selects. The caller empties their lanes.
-    pub(crate) fn take_from_gate(&mut self, of: &impl Fn(Endpoint) -> bool) -> Vec<Transaction> {
-        let waiters = core::mem::take(&mut self.catalog.waiters);
-        let (leaving, staying): (BTreeMap<_, _>, _) =
-            waiters.into_iter().partition(|(_, waiter)| of(waiter.transaction.client));
-        self.catalog.waiters = staying;
-        let leaving: Vec<Transaction> =
-            leaving.into_values().map(|waiter| waiter.transaction).collect();
+    /// Removes the waiting transactions of the selected clients. The caller empties their lanes.
+    pub(crate) fn take_from_gate(
+        &mut self,
+        selects: &impl Fn(Endpoint) -> bool,
+    ) -> Vec<Transaction> {
+        let leaving =
+            self.catalog.waiters.extract_if(.., |_, waiter| selects(waiter.transaction.client));
+        let leaving: Vec<Transaction> = leaving.map(|(_, waiter)| waiter.transaction).collect();
         for transaction in &leaving {
             if let Some(order) = transaction.request.lane {
                 self.leave_gate(transaction.client, order);

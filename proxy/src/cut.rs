@@ -173,9 +173,6 @@ enum Part {
 }
 
 pub(crate) fn with_keys(ranges: &Ranges, keys: &SystemKeys) -> Ranges {
-    if keys.is_empty() {
-        return ranges.clone();
-    }
     with_keys_in(&mut BytesMut::new(), ranges, keys)
 }
 

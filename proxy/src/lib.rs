@@ -272,7 +272,7 @@ impl Proxy {
             }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             _ if is_client => {}
-            Message::VersionReply(reply) => self.handle_version_reply(cx, from, reply),
+            Message::VersionReply(reply) => self.handle_version_reply(from, reply),
             Message::Resolved(resolved) => self.handle_resolved(from, resolved),
             Message::Durable(durable) => self.handle_durable(cx, from, durable),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),

@@ -54,7 +54,7 @@ impl Proxy {
     }
 
     /// The resolvers or log servers that have not responded for a batch.
-    fn awaited(&self, place: usize) -> Vec<Endpoint> {
+    pub(crate) fn awaited(&self, place: usize) -> Vec<Endpoint> {
         let resolvers = self.silent_resolvers(place).into_iter();
         let servers = self.unacknowledged_servers(place).into_iter();
         let resolvers = resolvers.map(|resolver| self.plan.resolvers[resolver].resolver);
@@ -67,7 +67,7 @@ impl Proxy {
         resolution.flat_map(|resolution| resolution.silent()).collect()
     }
 
-    fn unacknowledged_servers(&self, place: usize) -> Vec<usize> {
+    pub(crate) fn unacknowledged_servers(&self, place: usize) -> Vec<usize> {
         let batch = &self.batches[place];
         let pushed = batch.pushed.as_ref().zip(batch.version()).into_iter();
         pushed.flat_map(|(pushed, version)| self.silent_servers(pushed, version)).collect()

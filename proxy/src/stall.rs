@@ -42,15 +42,9 @@ impl Proxy {
         }
         match oldest.phase {
             Phase::Versioning => vec![self.plan.sequencer],
-            Phase::Resolving => {
-                let silent = oldest.resolution.iter().flat_map(|resolution| resolution.silent());
-                silent.map(|resolver| self.plan.resolvers[resolver].resolver).collect()
-            }
+            Phase::Resolving => self.awaited(0),
             Phase::Pushing => {
-                let pushed = oldest.version().zip(oldest.pushed.as_ref());
-                let silent = pushed
-                    .into_iter()
-                    .flat_map(|(version, pushed)| self.silent_servers(pushed, version));
+                let silent = self.unacknowledged_servers(0).into_iter();
                 let servers = silent.map(|server| &self.log_servers[server]);
                 let is_idle =
                     |server: &&crate::push::LogServer| now.since(server.risen_at) >= patience;

@@ -18,12 +18,7 @@ impl Proxy {
         cx.send(self.plan.sequencer, self.plan.epoch, VersionRequest { number, answered });
     }
 
-    pub(crate) fn handle_version_reply(
-        &mut self,
-        _cx: &mut Cx<'_>,
-        from: Endpoint,
-        reply: VersionReply,
-    ) {
+    pub(crate) fn handle_version_reply(&mut self, from: Endpoint, reply: VersionReply) {
         if from != self.plan.sequencer {
             return;
         }
