@@ -2,8 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Body, CommitRequest, Message};
-use crate::Payload;
+use super::{CommitRequest, Message};
 
 /// Client to proxy: each section of the request is a transaction of its own, so a stream may occur again.
 ///
@@ -21,16 +20,6 @@ impl AppendBatch {
     #[must_use]
     pub const fn new(request: CommitRequest) -> Self {
         Self { request }
-    }
-}
-
-impl Body for AppendBatch {
-    fn payload(&self) -> Payload {
-        self.request.payload()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.request.set_payload(payload);
     }
 }
 

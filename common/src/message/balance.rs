@@ -3,8 +3,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
-
 /// Sequencer to resolver: requests the load of its key shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct FindLoad {
@@ -62,8 +60,3 @@ pub struct Cut {
     /// The estimated load of the part, in thousandths of the shard's load.
     pub permille: u16,
 }
-
-impl Body for FindLoad {}
-impl Body for Load {}
-impl Body for FindCut {}
-impl Body for Cut {}

@@ -2,12 +2,11 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::joined::NodeCard;
 use crate::membership::{MemberChange, SlotMap};
 use crate::{
     Endpoint, Epoch, Filter, IdempotencyId, NodeId, Offset, Payload, Position, Ranges, Refusal,
-    RequestId, StreamId, TimeRange, Version, WallTime,
+    RequestId, StreamId, Version, WallTime,
 };
 
 /// What a commit request is for.
@@ -92,16 +91,6 @@ impl CommitRequest {
     }
 }
 
-impl Body for CommitRequest {
-    fn payload(&self) -> Payload {
-        self.payload.clone()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.payload = payload;
-    }
-}
-
 /// Proxy to client: the outcome of a commit request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct CommitReply {
@@ -142,8 +131,6 @@ pub enum CommitOutcome {
     Refused(Refusal),
 }
 
-impl Body for CommitReply {}
-
 /// Client to proxy: requests a version that includes every acknowledged commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ReadVersionRequest {
@@ -181,16 +168,6 @@ pub struct Pull {
     pub filter: Filter,
 }
 
-impl Body for Pull {
-    fn payload(&self) -> Payload {
-        self.filter.time_range.map(|range| range.encode().into()).unwrap_or_default()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.filter.time_range = TimeRange::decode(&payload.contiguous());
-    }
-}
-
 impl Pull {
     /// Whether a watermark of `version` ends the pull's wait.
     #[must_use]
@@ -226,18 +203,6 @@ pub struct Pulled {
     /// The blocks' bodies.
     #[rkyv(with = rkyv::with::Skip)]
     pub payload: Payload,
-}
-
-impl Body for Pulled {
-    const HAS_CHECKSUMS: bool = true;
-
-    fn payload(&self) -> Payload {
-        self.payload.clone()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.payload = payload;
-    }
 }
 
 /// A version in the response to a pull.
@@ -517,23 +482,3 @@ pub struct Refused {
     /// The reason.
     pub refusal: Refusal,
 }
-
-impl Body for ReadVersionRequest {}
-impl Body for ReadVersionReply {}
-impl Body for Pulling {}
-impl Body for Trim {}
-impl Body for Trimmed {}
-impl Body for Describe {}
-impl Body for Described {}
-impl Body for Locate {}
-impl Body for Located {}
-impl Body for FindId {}
-impl Body for IdFound {}
-impl Body for FindCluster {}
-impl Body for Status {}
-impl Body for StatusReply {}
-impl Body for ChangeMember {}
-impl Body for MemberChanged {}
-impl Body for Join {}
-impl Body for Joined {}
-impl Body for Refused {}

@@ -3,8 +3,8 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::EpochPlan;
 use super::client::{PulledBlock, PulledVersion};
-use super::{Body, EpochPlan};
 use crate::archive::Eviction;
 use crate::membership::SlotMap;
 use crate::{Epoch, NodeId, Offset, Payload, StreamId, Version};
@@ -126,30 +126,4 @@ pub struct CopiedTrim {
     pub through: Version,
     /// The offset of the first record that is left, or that will come next.
     pub first_offset: Offset,
-}
-
-impl Body for CaughtUp {}
-
-impl Body for Copied {
-    const HAS_CHECKSUMS: bool = true;
-
-    fn payload(&self) -> Payload {
-        self.payload.clone()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.payload = payload;
-    }
-}
-
-impl Body for CopiedWithEvictions {
-    const HAS_CHECKSUMS: bool = true;
-
-    fn payload(&self) -> Payload {
-        self.copied.payload()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.copied.set_payload(payload);
-    }
 }

@@ -3,7 +3,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::Version;
 
 /// Log server to leader, sent before [`Locked`](super::Locked): the source of the log end that it reports.
@@ -34,6 +33,3 @@ pub enum LogDamaged {
     /// The log is open, and asks to be left out of the next generation if the other replicas suffice.
     Open,
 }
-
-impl Body for LockSource {}
-impl Body for LogDamaged {}

@@ -2,7 +2,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::{Epoch, NodeId};
 
 /// Node to every other node, each `watch_ms` and when its contents change.
@@ -79,13 +78,8 @@ macro_rules! probe {
                 $reply { token: self.token }
             }
         }
-
-        impl Body for $probe {}
-        impl Body for $reply {}
     };
 }
 
 probe!(CommitProbe, CommitProbeReply);
 probe!(PullProbe, PullProbeReply);
-
-impl Body for NodeHeartbeat {}

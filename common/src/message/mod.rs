@@ -40,6 +40,7 @@ mod damage;
 mod downgrade;
 mod link;
 mod moves;
+mod payload;
 mod pipeline;
 mod recovery;
 mod repair;
@@ -73,25 +74,7 @@ pub use rows::{ReadRows, Row, RowQuery, Rows};
 use bytes::Bytes;
 use rkyv::rancor::Error;
 
-use crate::{Payload, RequestId};
-
-/// How a message divides into an rkyv body and a payload.
-pub(crate) trait Body: Sized {
-    /// Whether the body has checksums that cover the whole payload, which the receiver must verify.
-    const HAS_CHECKSUMS: bool = false;
-
-    fn payload(&self) -> Payload {
-        Payload::new()
-    }
-
-    fn set_payload(&mut self, _payload: Payload) {}
-
-    /// For a payload that can be malformed.
-    fn take_payload(&mut self, payload: Bytes) -> Result<(), Error> {
-        self.set_payload(payload.into());
-        Ok(())
-    }
-}
+use crate::RequestId;
 
 /// Boxes large bodies, so that `Message` stays cheap to move.
 macro_rules! held {
@@ -147,27 +130,17 @@ macro_rules! messages {
                 .expect("plain data encodes")
             }
 
-            pub(crate) fn payload(&self) -> Payload {
-                match self { $(Self::$name(body) => body.payload()),* }
-            }
-
-            pub(crate) const fn has_checksums(&self) -> bool {
-                match self { $(Self::$name(_) => <$name as Body>::HAS_CHECKSUMS),* }
-            }
-
             /// `None` for an unknown number.
             pub(crate) fn decode_body(
                 number: u16,
                 body: &[u8],
                 payload: Bytes,
             ) -> Option<Result<Self, Error>> {
-                Some(match number {
-                    $($number => rkyv::from_bytes::<$name, Error>(body).and_then(|mut message| {
-                        message.take_payload(payload)?;
-                        Ok(message.into())
-                    }),)*
+                let decoded = match number {
+                    $($number => rkyv::from_bytes::<$name, Error>(body).map(Self::from),)*
                     _ => return None,
-                })
+                };
+                Some(decoded.and_then(|message| message.with_payload(payload)))
             }
         }
     };

@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Body, SizedCopy};
+use super::SizedCopy;
 use crate::membership::SlotId;
 use crate::placement::Placement;
 
@@ -63,6 +63,3 @@ impl MoveCopy {
         Self { sized }
     }
 }
-
-impl Body for MovePoll {}
-impl Body for MoveReport {}

@@ -2,7 +2,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::{Offset, Payload, Ranges, ShareMove, StreamId, Version, WallTime};
 
 /// Proxy to sequencer: requests a version for the next batch.
@@ -163,16 +162,6 @@ pub struct Push {
     pub payload: Payload,
 }
 
-impl Body for Push {
-    fn payload(&self) -> Payload {
-        self.payload.clone()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.payload = payload;
-    }
-}
-
 /// The offsets that a log server assigned to the blocks of one push.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct PushAck {
@@ -225,13 +214,3 @@ pub struct Confirmed {
     /// This server's durable version now.
     pub durable: Version,
 }
-
-impl Body for VersionRequest {}
-impl Body for VersionReply {}
-impl Body for Resolve {}
-impl Body for Resolved {}
-impl Body for Settle {}
-impl Body for Durable {}
-impl Body for Announce {}
-impl Body for Confirm {}
-impl Body for Confirmed {}

@@ -3,7 +3,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::joined::JoinedNodes;
 use crate::membership::SlotMap;
 use crate::placement::Placement;
@@ -285,14 +284,3 @@ pub struct NodeHello {
     /// A checksum of the sender's cluster configuration. Nodes warn if theirs differ.
     pub definition: u32,
 }
-
-impl Body for Beat {}
-impl Body for HandOver {}
-impl Body for Lock {}
-impl Body for Locked {}
-impl Body for Recruited {}
-impl Body for Serving {}
-impl Body for Stalled {}
-impl Body for Members {}
-impl Body for Hello {}
-impl Body for NodeHello {}

@@ -3,7 +3,6 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use super::client::PulledBlock;
 use crate::{Payload, StreamId, Version};
 
@@ -32,18 +31,6 @@ pub struct FetchedBlock {
     /// Its body.
     #[rkyv(with = rkyv::with::Skip)]
     pub payload: Payload,
-}
-
-impl Body for FetchBlock {}
-
-impl Body for FetchedBlock {
-    fn payload(&self) -> Payload {
-        self.payload.clone()
-    }
-
-    fn set_payload(&mut self, payload: Payload) {
-        self.payload = payload;
-    }
 }
 
 #[cfg(test)]

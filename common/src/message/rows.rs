@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::Body;
 use crate::table::BOUND_BYTES_MAX;
 use crate::{Code, Position, Refusal, RequestId, StreamId, Version};
 
@@ -154,9 +153,6 @@ impl Row {
         ROW_OVERHEAD_BYTES + self.key.len() + self.value.len()
     }
 }
-
-impl Body for ReadRows {}
-impl Body for Rows {}
 
 fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
