@@ -212,7 +212,8 @@ impl fmt::Display for Code {
 }
 
 /// A refusal as it travels: a code, the numbers for people, and when to come again.
-#[derive(Clone, PartialEq, Eq, Debug, Hash, Archive, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Hash, Archive, Serialize, Deserialize, thiserror::Error)]
+#[error("{}: {detail}", self.code())]
 pub struct Refusal {
     number: u16,
     /// For people: names and numbers, no secrets.
@@ -240,14 +241,6 @@ impl Refusal {
         Code::from_number(self.number)
     }
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.code(), self.detail)
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 #[cfg(test)]
 mod tests {

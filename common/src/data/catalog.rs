@@ -248,7 +248,7 @@ pub fn expiry_name(table: StreamId) -> String {
     format!("__expiry/{}", table.0)
 }
 
-fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
+pub(super) fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
     let name = std::str::from_utf8(bytes)
         .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
     check_name(name)?;

@@ -45,7 +45,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::catalog::check_name;
+use crate::catalog::parse_name;
 use crate::record::{Op, Record, Section, records, sections};
 use crate::transaction::{cursor_key, retention_key};
 use crate::{Code, Refusal, StreamId, Version, WallTime};
@@ -295,12 +295,7 @@ impl Change {
             ));
         }
         let subject = match (kind, key) {
-            (b'c', name) => {
-                let name = std::str::from_utf8(name)
-                    .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;
-                check_name(name)?;
-                Subject::Cursor(name.to_owned())
-            }
+            (b'c', name) => Subject::Cursor(parse_name(name)?.to_owned()),
             (b'f', b"") => Subject::Floor,
             (b'p', b"") => Subject::Policy,
             _ => return Err(malformed("an unknown kind of key")),
