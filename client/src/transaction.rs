@@ -17,8 +17,8 @@ use bytes::{Bytes, BytesMut};
 use common::message::{CommitKind, CommitRequest, SectionEntry};
 use common::record::{Record, count_records};
 use common::{
-    Code, IdempotencyId, KeyRange, Knobs, Payload, RangeEnd, Ranges, Refusal, RequestId, StreamId,
-    Version, transaction,
+    Code, IdempotencyId, KeyRange, Knobs, RangeEnd, Ranges, Refusal, RequestId, StreamId, Version,
+    transaction,
 };
 
 use crate::{Error, conflict_key};
@@ -272,17 +272,11 @@ impl Transaction {
             self.sections.lowest.as_ref().is_some_and(|(stream, _)| stream.is_system());
         let pinned = !self.reads.bounds.is_empty() || is_of_system;
         let mut request = CommitRequest {
-            request: RequestId::ZERO,
-            answered_below: RequestId::ZERO,
-            kind: CommitKind::User,
             read_version: self.read_version.unwrap_or_default(),
             report_conflicts: self.report_conflicts,
-            id: None,
-            lane: None,
             reads: self.reads.seal(),
             writes: self.writes.seal(),
-            sections: Vec::new(),
-            payload: Payload::new(),
+            ..CommitRequest::empty(CommitKind::User, RequestId::ZERO)
         };
         // The records were encoded or counted here, so only their size is left to check; ranges first.
         transaction::validate(&request, knobs)?;

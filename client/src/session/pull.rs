@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use common::message::{Message, Pulling};
-use common::{Backoff, Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
+use common::{Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
 
 use self::start_check::StartCheck;
 use self::state::{Asked, Group, PullFrom, Puller, Waiter};
@@ -88,37 +88,26 @@ impl Session {
         let PullFrom { streams, after, expected, filter, bytes_max, is_raw, ends_at_deletion } =
             from;
         let filter = if is_raw { Filter::default() } else { filter };
-        self.pullers.insert(
-            puller,
-            Puller {
-                streams,
-                filter: Arc::new(filter),
-                bytes_max,
-                is_raw,
-                position: after,
-                want: Version::ZERO,
-                expected,
-                is_from_start: after == Version::ZERO,
-                groups: Vec::new(),
-                // Clients spread over the replicas.
-                rotation: cx.rng.below(1 << 16) as u32,
-                waiter: None,
-                backoff: Backoff::default(),
-                timeouts: 0,
-                damaged: 0,
-                avoided: BTreeSet::new(),
-                busy: BTreeSet::new(),
-                failed: None,
-                ends_at_deletion: ends_at_deletion && !is_raw,
-                deletion: None,
-                start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
-            },
-        );
-        if let Some(new) = self.pullers.get_mut(&puller).filter(|new| new.ends_at_deletion) {
+        let mut new = Puller {
+            streams,
+            filter: Arc::new(filter),
+            bytes_max,
+            is_raw,
+            position: after,
+            expected,
+            is_from_start: after == Version::ZERO,
+            // Clients spread over the replicas.
+            rotation: cx.rng.below(1 << 16) as u32,
+            ends_at_deletion: ends_at_deletion && !is_raw,
+            start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
+            ..Puller::default()
+        };
+        if new.ends_at_deletion {
             for (version, stream) in &self.catalog.deletions {
                 new.note_deletion(*version, *stream);
             }
         }
+        self.pullers.insert(puller, new);
         puller
     }
 

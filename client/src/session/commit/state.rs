@@ -4,8 +4,7 @@ use core::time::Duration;
 
 use common::message::{AppendBatch, CommitKind, CommitRequest, FoundId, IdFound};
 use common::{
-    Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Payload, Ranges, Refusal,
-    RequestId, Time, Version,
+    Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Refusal, RequestId, Time, Version,
 };
 
 use crate::Error;
@@ -139,29 +138,15 @@ impl Commit {
 
     /// Builds the request to send: the transaction, or its fence.
     pub(super) fn request(&self, number: RequestId, answered_below: RequestId) -> Message {
-        let is_fence = matches!(self.phase, Phase::Fence | Phase::FenceSent(_));
-        let request = CommitRequest { request: number, answered_below, ..self.request.clone() };
-        if !is_fence {
-            // The report distinguishes a conflict on the id from a conflict on the caller's reads.
-            let report_conflicts = request.report_conflicts || self.has_callers_id() || self.fenced;
-            let request = CommitRequest { report_conflicts, ..request };
-            return if self.is_append_batch() {
-                AppendBatch::new(request).into()
-            } else {
-                request.into()
-            };
+        if matches!(self.phase, Phase::Fence | Phase::FenceSent(_)) {
+            let CommitRequest { read_version, id, .. } = self.request;
+            let empty = CommitRequest::empty(CommitKind::Fence, number);
+            return CommitRequest { answered_below, read_version, id, ..empty }.into();
         }
-        CommitRequest {
-            kind: CommitKind::Fence,
-            report_conflicts: false,
-            lane: None,
-            reads: Ranges::default(),
-            writes: Ranges::default(),
-            sections: Vec::new(),
-            payload: Payload::new(),
-            ..request
-        }
-        .into()
+        let mut request = CommitRequest { request: number, answered_below, ..self.request.clone() };
+        // The report distinguishes a conflict on the id from a conflict on the caller's reads.
+        request.report_conflicts |= self.has_callers_id() || self.fenced;
+        if self.is_append_batch() { AppendBatch::new(request).into() } else { request.into() }
     }
 
     /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids

@@ -3,12 +3,13 @@
 use common::Version;
 
 /// Whether a puller's start is known to belong to this cluster's history.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(in crate::session) enum StartCheck {
     Due,
     /// The puller waits for the catalog to reach this version, which is above any fork that affects the
     /// puller.
     Waiting(Version),
+    #[default]
     Done,
 }
 

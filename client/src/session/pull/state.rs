@@ -108,7 +108,7 @@ pub(super) struct Asked {
 }
 
 /// One consumer's position and fetch state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::session) struct Puller {
     pub(super) streams: Vec<StreamId>,
     pub(super) filter: Arc<Filter>,
