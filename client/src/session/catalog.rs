@@ -13,7 +13,7 @@ use common::retention::{Change, Policy};
 use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
 
 use self::state::{CatalogWork, Want};
-use super::ids::{CallId, Item, Key, Owner, PullerId};
+use super::ids::{CallId, Item, Key, PullerId};
 use super::operation::state::{Operation, Work};
 use super::pull::start_check::StartCheck;
 use super::pull::state::{PullFrom, Waiter};
@@ -25,38 +25,18 @@ use crate::{Error, Transaction};
 /// The most attempts to create a stream. Each conflict means that another client's change has committed.
 const DEFINE_ATTEMPTS_MAX: u32 = 32;
 
-impl Operation {
-    pub(super) fn catalog(call: CallId, want: Want) -> Self {
-        let work = CatalogWork {
-            want,
-            read_version: None,
-            defining: StreamId::ZERO,
-            is_committing: false,
-            attempts: 0,
-        };
-        Self::new(call, Work::Catalog(work))
-    }
-
-    pub(super) fn list(call: CallId) -> Self {
-        Self::catalog(call, Want::List)
-    }
-
-    pub(super) fn resolve(call: CallId, name: &str) -> Self {
-        Self::catalog(call, Want::Resolve(name.to_owned()))
-    }
-}
-
 impl Session {
     /// Like [`Session::create_stream`], for any kind.
     pub fn create_stream_of_kind(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str, kind: Kind) {
         if let Err(refusal) = check_name(name) {
             return self.complete(call, Err(refusal.into()));
         }
-        self.submit(
-            cx,
-            call,
-            Task::Operation(Operation::catalog(call, Want::Create(name.to_owned(), kind))),
-        );
+        self.submit_catalog(cx, call, Want::Create(name.to_owned(), kind));
+    }
+
+    pub(super) fn submit_catalog(&mut self, cx: &mut Cx<'_>, call: CallId, want: Want) {
+        let work = CatalogWork { want, read_version: None, defining: StreamId::ZERO, attempts: 0 };
+        self.submit(cx, call, Task::Operation(Work::Catalog(work)));
     }
 
     /// The catalog as of the last call that read it.
@@ -66,15 +46,11 @@ impl Session {
     }
 
     pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Operation { work: Work::Catalog(work), deadline, is_asking, .. }) =
-            self.operations.get_mut(&key)
-        else {
+        let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get(&key) else {
             panic!("{key:?} is not about the catalog");
         };
         let Some(read_version) = work.read_version else {
-            *is_asking = true;
-            let deadline = Some(*deadline);
-            self.ask(cx, Owner::Operation(key), Ask::ReadVersion, deadline);
+            self.ask_for_operation(cx, key, Ask::ReadVersion);
             return true;
         };
         if self.catalog.through < read_version {
@@ -132,29 +108,7 @@ impl Session {
                 &Change::policy(stream, Policy::UNLIMITED).to_record(),
             );
         }
-        self.commit_catalog(cx, key, transaction, read_version);
-    }
-
-    pub(super) fn commit_catalog(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        mut transaction: Transaction,
-        read_version: Version,
-    ) {
-        transaction.read_version(read_version);
-        let sealed = match transaction.seal(cx.knobs) {
-            Ok(sealed) => sealed,
-            Err(error) => return self.finish_operation(key, Err(error)),
-        };
-        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
-        let Work::Catalog(work) = &mut operation.work else { panic!("{key:?} defines a stream") };
-        work.is_committing = true;
-        operation.is_asking = true;
-        let deadline = operation.deadline;
-        self.bytes += sealed.bytes;
-        let began = self.call_start(cx);
-        self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
+        self.commit_for_operation(cx, key, transaction, read_version);
     }
 
     /// Handles the verdict of an operation's commit: a catalog change or a retention change.
@@ -166,10 +120,10 @@ impl Session {
     ) {
         let Some(operation) = self.operations.get_mut(&key) else { return };
         operation.is_asking = false;
+        operation.is_committing = false;
         let Work::Catalog(work) = &mut operation.work else {
             return self.handle_retention_committed(cx, key, result);
         };
-        work.is_committing = false;
         if matches!(work.want, Want::Delete(_)) {
             return self.handle_deletion_verdict(cx, key, result);
         }

@@ -19,7 +19,7 @@ use super::catalog::state::{CatalogWork, Want};
 use super::ids::{CallId, Item, Key, Owner};
 use super::operation::state::{Operation, Work};
 use super::results::Response;
-use super::state::{Session, Task};
+use super::state::Session;
 use crate::{Error, Transaction};
 
 impl Session {
@@ -47,13 +47,13 @@ impl Session {
             return self.complete(call, Err(Error::new(Code::LimitExceeded, detail)));
         }
         let want = Want::Delete(Box::new(deletion));
-        self.submit(cx, call, Task::Operation(Operation::catalog(call, want)));
+        self.submit_catalog(cx, call, want);
     }
 
     /// Returns [`Answer::Streams`](super::Answer::Streams) with the deleted streams and their former names,
     /// by id.
     pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Operation(Operation::catalog(call, Want::ListDeleted)));
+        self.submit_catalog(cx, call, Want::ListDeleted);
     }
 
     /// Takes the next step, with the catalog known through `read_version`.
@@ -78,7 +78,7 @@ impl Session {
         for record in &records {
             transaction.record(StreamId::CATALOG, record);
         }
-        self.commit_catalog(cx, key, transaction, read_version);
+        self.commit_for_operation(cx, key, transaction, read_version);
     }
 
     /// The proxy for a commit outside a lane: the usual one, unless the commit is a probe.

@@ -69,11 +69,11 @@ use common::{
 
 use self::alarms::{Alarms, TICK};
 use self::call_start::CallStart;
-use self::catalog::state::CatalogFollower;
+use self::catalog::state::{CatalogFollower, Want};
 use self::cluster::{Cluster, Learned, REQUEST_NUMBERS};
 pub use self::ids::{CallId, LaneId, PullerId};
 use self::ids::{Item, Key, Owner};
-use self::operation::state::{Operation, Work};
+use self::operation::state::Work;
 pub use self::pull::state::PullFrom;
 use self::request::state::Ask;
 pub(crate) use self::results::Response;
@@ -234,13 +234,12 @@ impl Session {
         if let (true, Some((version, _))) = (cx.has_bug(InjectedBug::CachedRead), self.newest) {
             return self.complete(call, Ok(Response::ReadVersion(version)));
         }
-        self.submit(cx, call, Task::ReadVersion);
+        self.submit(cx, call, Task::Request(Ask::ReadVersion));
     }
 
     /// Finds the version and offset at which a seek target lies in the stream.
     pub fn find_place(&mut self, cx: &mut Cx<'_>, call: CallId, stream: StreamId, place: Place) {
-        let operation = Operation::new(call, Work::Locate { stream, place });
-        self.submit(cx, call, Task::Operation(operation));
+        self.submit(cx, call, Task::Operation(Work::Locate { stream, place }));
     }
 
     /// Requests the states of these streams.
@@ -267,15 +266,11 @@ impl Session {
         version: Version,
         replica: Option<usize>,
     ) {
-        self.submit(
-            cx,
-            call,
-            Task::Operation(Operation::describe(call, streams, version, replica)),
-        );
+        self.submit(cx, call, Task::Operation(Work::describe(streams, version, replica)));
     }
 
     pub(crate) fn read_rows(&mut self, cx: &mut Cx<'_>, call: CallId, read: ReadRows) {
-        self.submit(cx, call, Task::Rows(Box::new(read)));
+        self.submit(cx, call, Task::Request(Ask::Rows(Box::new(read))));
     }
 
     /// Whether this session would ask `node` for the rows of `table`.
@@ -286,12 +281,12 @@ impl Session {
 
     /// Requests a view of the cluster: its epoch, proxies and log servers.
     pub fn find_cluster(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Cluster);
+        self.submit(cx, call, Task::Request(Ask::Cluster));
     }
 
     /// Requests a node's status report, as JSON.
     pub fn status(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Status);
+        self.submit(cx, call, Task::Request(Ask::Status));
     }
 
     /// Drains, restores or removes a node. After [`Code::TimedOut`] the change may or may not be recorded.
@@ -302,17 +297,17 @@ impl Session {
         node: NodeId,
         change: MemberChange,
     ) {
-        self.submit(cx, call, Task::ChangeMember(node, change));
+        self.submit(cx, call, Task::Request(Ask::ChangeMember { node, change }));
     }
 
     /// Changes log servers, replication or the number of roles. The result is [`Answer::MemberChanged`].
     pub fn configure(&mut self, cx: &mut Cx<'_>, call: CallId, wanted: Reconfiguration) {
-        self.submit(cx, call, Task::Configure(Box::new(wanted)));
+        self.submit(cx, call, Task::Request(Ask::Configure(Box::new(wanted))));
     }
 
     /// Requests a node id in the cluster. The connection must present the certificate that the card names.
     pub fn join(&mut self, cx: &mut Cx<'_>, call: CallId, card: NodeCard) {
-        self.submit(cx, call, Task::Join(Box::new(card)));
+        self.submit(cx, call, Task::Request(Ask::Join(Box::new(card))));
     }
 
     /// Creates a stream; [`Code::StreamExists`] when the name is taken.
@@ -322,12 +317,12 @@ impl Session {
 
     /// All streams, by name.
     pub fn list_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit(cx, call, Task::Operation(Operation::list(call)));
+        self.submit_catalog(cx, call, Want::List);
     }
 
     /// The stream of a name.
     pub fn resolve_stream(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str) {
-        self.submit(cx, call, Task::Operation(Operation::resolve(call, name)));
+        self.submit_catalog(cx, call, Want::Resolve(name.to_owned()));
     }
 
     fn submit(&mut self, cx: &mut Cx<'_>, call: CallId, task: Task) {
@@ -525,29 +520,10 @@ impl Session {
             Task::Commit(sealed, lane) => {
                 self.start_commit(cx, owner, lane, *sealed, (deadline, began))
             }
-            Task::ReadVersion => {
-                self.ask(cx, owner, Ask::ReadVersion, Some(deadline));
-            }
-            Task::Cluster => {
-                self.ask(cx, owner, Ask::Cluster, Some(deadline));
-            }
-            Task::Status => {
-                self.ask(cx, owner, Ask::Status, Some(deadline));
-            }
-            Task::ChangeMember(node, change) => {
-                let ask = Ask::ChangeMember { node, change };
+            Task::Request(ask) => {
                 self.ask(cx, owner, ask, Some(deadline));
             }
-            Task::Configure(wanted) => {
-                self.ask(cx, owner, Ask::Configure(wanted), Some(deadline));
-            }
-            Task::Join(card) => {
-                self.ask(cx, owner, Ask::Join(card), Some(deadline));
-            }
-            Task::Rows(read) => {
-                self.ask(cx, owner, Ask::Rows(read), Some(deadline));
-            }
-            Task::Operation(operation) => self.start_operation(cx, operation, deadline),
+            Task::Operation(work) => self.start_operation(cx, call, work, deadline),
         }
     }
 

@@ -21,23 +21,24 @@ use super::request::state::{Ask, Reply};
 use super::request::{DAMAGED_REPLIES_MAX, unexpected};
 use super::results::{Response, TrimState};
 use super::state::{Session, Task};
-use crate::Error;
+use crate::{Error, Transaction};
 
 impl Session {
     /// Trims the audit stream. It has no cursors and no floor, so this needs no commit.
     pub fn trim_audit(&mut self, cx: &mut Cx<'_>, call: CallId, through: Version) {
         let work = Work::Trim(TrimWork::new(StreamId::AUDIT, through, None));
-        self.submit(cx, call, Task::Operation(Operation::new(call, work)));
+        self.submit(cx, call, Task::Operation(work));
     }
 
     pub(super) fn start_operation(
         &mut self,
         cx: &mut Cx<'_>,
-        operation: Operation,
+        call: CallId,
+        work: Work,
         deadline: Time,
     ) {
         let key = self.key();
-        if let Work::Describe { streams, .. } = &operation.work
+        if let Work::Describe { streams, .. } = &work
             && streams.len() as u64 > cx.knobs.pull_streams_max
         {
             let detail = format!(
@@ -45,9 +46,9 @@ impl Session {
                 streams.len(),
                 cx.knobs.pull_streams_max
             );
-            return self.complete(operation.call, Err(Error::new(Code::LimitExceeded, detail)));
+            return self.complete(call, Err(Error::new(Code::LimitExceeded, detail)));
         }
-        self.operations.insert(key, Operation { deadline, ..operation });
+        self.operations.insert(key, Operation::new(call, work, deadline));
         self.alarms.set(Item::Operation(key), deadline);
         self.ready.insert(Item::Operation(key));
     }
@@ -68,9 +69,7 @@ impl Session {
     }
 
     fn place_trim(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Operation { work: Work::Trim(work), deadline, is_asking, .. }) =
-            self.operations.get_mut(&key)
-        else {
+        let Some(Operation { work: Work::Trim(work), .. }) = self.operations.get_mut(&key) else {
             panic!("{key:?} is no trim");
         };
         let TrimWork { stream, through, done, at, enforced } = work;
@@ -78,10 +77,9 @@ impl Session {
             (self.cluster.holders(*stream), self.cluster.holder_count(*stream));
         let next = holders.iter().find(|holder| !done.contains_key(&holder.node)).copied();
         if let Some(next) = next {
-            (*at, *is_asking) = (next.node, true);
+            *at = next.node;
             let ask = Ask::Trim { at: next, stream: *stream, through: *through };
-            let deadline = Some(*deadline);
-            self.ask(cx, Owner::Operation(key), ask, deadline);
+            self.ask_for_operation(cx, key, ask);
             return true;
         }
         // Every connected replica has the trim. Wait for the others, because all must persist it.
@@ -109,23 +107,16 @@ impl Session {
         stream: StreamId,
         place: Place,
     ) -> bool {
-        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        let operation = &self.operations[&key];
         let mut holders = self.cluster.holders(stream).into_iter().cycle();
         let Some(at) = holders.nth(operation.damage_count as usize) else { return false };
-        operation.is_asking = true;
-        let deadline = operation.deadline;
-        let ask = Ask::Locate { at, stream, place };
-        self.ask(cx, Owner::Operation(key), ask, Some(deadline));
+        self.ask_for_operation(cx, key, Ask::Locate { at, stream, place });
         true
     }
 
     fn place_describe(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Operation {
-            work: Work::Describe { streams, known, wait, replica },
-            deadline,
-            is_asking,
-            ..
-        }) = self.operations.get_mut(&key)
+        let Some(Operation { work: Work::Describe { streams, known, wait, replica }, .. }) =
+            self.operations.get_mut(&key)
         else {
             panic!("{key:?} is no description");
         };
@@ -146,10 +137,38 @@ impl Session {
             let is_held = |stream: &StreamId| candidates(*stream).contains(&at);
             Ask::Describe { at, streams: missing.into_iter().filter(is_held).collect() }
         });
-        *is_asking = true;
-        let deadline = Some(*deadline);
-        self.ask(cx, Owner::Operation(key), ask, deadline);
+        self.ask_for_operation(cx, key, ask);
         true
+    }
+
+    /// Starts the operation's next request, within its deadline.
+    pub(super) fn ask_for_operation(&mut self, cx: &mut Cx<'_>, key: Key, ask: Ask) {
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        operation.is_asking = true;
+        let deadline = operation.deadline;
+        self.ask(cx, Owner::Operation(key), ask, Some(deadline));
+    }
+
+    /// Commits a change that the operation has decided at `read_version`.
+    pub(super) fn commit_for_operation(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        mut transaction: Transaction,
+        read_version: Version,
+    ) {
+        transaction.read_version(read_version);
+        let sealed = match transaction.seal(cx.knobs) {
+            Ok(sealed) => sealed,
+            Err(error) => return self.finish_operation(key, Err(error)),
+        };
+        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
+        operation.is_committing = true;
+        operation.is_asking = true;
+        let deadline = operation.deadline;
+        self.bytes += sealed.bytes;
+        let began = self.call_start(cx);
+        self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
     pub(super) fn handle_operation_response(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
@@ -212,12 +231,7 @@ impl Session {
     pub(super) fn handle_operation_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
         let Some(operation) = self.operations.get(&key) else { return };
         // An outstanding commit is awaited beyond the deadline, because its outcome must be known.
-        let is_committing = match &operation.work {
-            Work::Catalog(work) => work.is_committing,
-            Work::Retention(work) => work.is_committing,
-            Work::Trim(_) | Work::Locate { .. } | Work::Describe { .. } => false,
-        };
-        if operation.deadline <= cx.now && !is_committing {
+        if operation.deadline <= cx.now && !operation.is_committing {
             let ms = cx.knobs.client_timeout_ms;
             let detail = format!("the operation did not finish within client_timeout_ms ({ms})");
             let mut refusal = Refusal::new(Code::TimedOut, detail);

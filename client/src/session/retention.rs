@@ -24,7 +24,7 @@ use common::retention::{CHANGES_MAX, Change, Cursor, Policy};
 use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 
 use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Want};
-use super::ids::{CallId, Item, Key, Owner};
+use super::ids::{CallId, Item, Key};
 use super::operation::state::{Operation, TrimWork, Work};
 use super::pull::state::{PullFrom, Waiter};
 use super::request::state::Ask;
@@ -186,13 +186,11 @@ impl Session {
             asked_under: 0,
             located: Vec::new(),
             located_for: Policy::default(),
-            is_committing: false,
             attempts: 0,
             has_written: false,
             outcome: None,
         };
-        let operation = Operation::new(call, Work::Retention(Box::new(work)));
-        self.submit(cx, call, Task::Operation(operation));
+        self.submit(cx, call, Task::Operation(Work::Retention(Box::new(work))));
     }
 
     fn retention_work(&mut self, key: Key) -> &mut RetentionWork {
@@ -221,12 +219,7 @@ impl Session {
             Decision::Answer(result) => self.finish_operation(key, result),
             Decision::Wait => return false,
             Decision::Locate(stream, place) => return self.place_locate(cx, key, stream, place),
-            Decision::Ask(ask) => {
-                let operation = self.operations.get_mut(&key).expect("it was just looked at");
-                operation.is_asking = true;
-                let deadline = Some(operation.deadline);
-                self.ask(cx, Owner::Operation(key), ask, deadline);
-            }
+            Decision::Ask(ask) => self.ask_for_operation(cx, key, ask),
             Decision::Commit(changes, outcome) => self.commit_changes(cx, key, &changes, outcome),
             Decision::Trim(stream, through, enforced) => {
                 let operation = self.operations.get_mut(&key).expect("it was just looked at");
@@ -256,7 +249,7 @@ impl Session {
         self.retention.through = state.trimmed_through;
         for operation in self.operations.values_mut() {
             if let Work::Retention(work) = &mut operation.work
-                && !work.is_committing
+                && !operation.is_committing
             {
                 work.read_version = None;
             }
@@ -276,9 +269,8 @@ impl Session {
 
     fn commit_changes(&mut self, cx: &mut Cx<'_>, key: Key, changes: &[Change], outcome: Outcome) {
         let mut transaction = Transaction::new();
-        let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
-        let Work::Retention(work) = &mut operation.work else { panic!("{key:?} retains") };
-        transaction.read_version(work.read_version.expect("the ledger is known through it"));
+        let work = self.retention_work(key);
+        let read_version = work.read_version.expect("the ledger is known through it");
         let to_record = match work.want {
             Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(..) | Want::Tidy => {
                 Change::to_managed_record
@@ -288,17 +280,8 @@ impl Session {
         for change in changes {
             transaction.record(StreamId::RETENTION, &to_record(change));
         }
-        let sealed = match transaction.seal(cx.knobs) {
-            Ok(sealed) => sealed,
-            Err(error) => return self.finish_operation(key, Err(error)),
-        };
         work.outcome = Some(outcome);
-        work.is_committing = true;
-        operation.is_asking = true;
-        let deadline = operation.deadline;
-        self.bytes += sealed.bytes;
-        let began = self.call_start(cx);
-        self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
+        self.commit_for_operation(cx, key, transaction, read_version);
     }
 
     /// Handles the verdict of a retention change.
@@ -313,7 +296,6 @@ impl Session {
         self.alarms.set(Item::Operation(key), deadline.max(cx.now));
         let work = self.retention_work(key);
         let (stream, outcome) = (work.stream, work.outcome.take());
-        work.is_committing = false;
         work.attempts += 1;
         let committed = match result {
             Ok(Response::Committed(committed)) => committed,

@@ -2,11 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use common::configuration::Reconfiguration;
-use common::joined::NodeCard;
-use common::membership::MemberChange;
-use common::message::ReadRows;
-use common::{DequeMap, Endpoint, NodeId, RequestId, Time, Version, WallTime};
+use common::{DequeMap, Endpoint, RequestId, Time, Version, WallTime};
 
 use super::alarms::Alarms;
 use super::call_start::CallStart;
@@ -15,9 +11,9 @@ use super::cluster::Cluster;
 use super::commit::state::Commit;
 use super::ids::{CallId, Item, Key, LaneId, PullerId};
 use super::lane::state::Lane;
-use super::operation::state::Operation;
+use super::operation::state::{Operation, Work};
 use super::pull::state::Puller;
-use super::request::state::Request;
+use super::request::state::{Ask, Request};
 use super::results::Response;
 use super::retention::state::RetentionFollower;
 use super::shared_read::state::SharedReads;
@@ -82,12 +78,7 @@ pub(super) struct Waiting {
 #[derive(Clone, Debug)]
 pub(super) enum Task {
     Commit(Box<Sealed>, Option<LaneId>),
-    ReadVersion,
-    Cluster,
-    Status,
-    ChangeMember(NodeId, MemberChange),
-    Configure(Box<Reconfiguration>),
-    Join(Box<NodeCard>),
-    Operation(Operation),
-    Rows(Box<ReadRows>),
+    /// A call that is a single request.
+    Request(Ask),
+    Operation(Work),
 }

@@ -24,7 +24,6 @@ pub(in crate::session) struct CatalogWork {
     pub(in crate::session) read_version: Option<Version>,
     /// The id that is being defined.
     pub(super) defining: StreamId,
-    pub(in crate::session) is_committing: bool,
     pub(super) attempts: u32,
 }
 

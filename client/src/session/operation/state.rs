@@ -21,6 +21,8 @@ pub(in crate::session) struct Operation {
     pub(in crate::session) backoff: Backoff,
     /// Whether a request or a commit of this operation is outstanding.
     pub(in crate::session) is_asking: bool,
+    /// Whether a commit of this operation is outstanding.
+    pub(in crate::session) is_committing: bool,
     /// Replies of replicas that could not read their index.
     pub(in crate::session) damage_count: u32,
 }
@@ -93,18 +95,27 @@ impl TrimWork {
 }
 
 impl Operation {
-    pub(in crate::session) fn new(call: CallId, work: Work) -> Self {
+    pub(in crate::session) fn new(call: CallId, work: Work, deadline: Time) -> Self {
         let backoff = Backoff::default();
-        Self { call, work, deadline: Time::ZERO, backoff, is_asking: false, damage_count: 0 }
+        Self {
+            call,
+            work,
+            deadline,
+            backoff,
+            is_asking: false,
+            is_committing: false,
+            damage_count: 0,
+        }
     }
+}
 
+impl Work {
     pub(in crate::session) fn describe(
-        call: CallId,
         streams: Vec<StreamId>,
         version: Version,
         replica: Option<usize>,
     ) -> Self {
         let wait = VersionWait { version, asked: None, reached: None };
-        Self::new(call, Work::Describe { streams, known: BTreeMap::new(), wait, replica })
+        Self::Describe { streams, known: BTreeMap::new(), wait, replica }
     }
 }

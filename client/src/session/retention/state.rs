@@ -87,7 +87,6 @@ pub(in crate::session) struct RetentionWork {
     pub(in crate::session) located: Vec<Version>,
     /// The policy that `located` belongs to.
     pub(super) located_for: Policy,
-    pub(in crate::session) is_committing: bool,
     pub(super) attempts: u32,
     /// Whether this call has rewritten entries.
     pub(super) has_written: bool,
