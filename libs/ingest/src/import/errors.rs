@@ -22,3 +22,7 @@ pub(super) fn quoted(text: &str) -> String {
 pub(super) fn unsupported(what: &str) -> Refusal {
     Refusal::new(Code::Unsupported, format!("the file is {what}"))
 }
+
+pub(super) fn unreadable(error: std::io::Error) -> Refusal {
+    malformed(format!("cannot read the file: {error}"))
+}

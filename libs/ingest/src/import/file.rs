@@ -10,7 +10,7 @@ use common::Refusal;
 use flate2::bufread::MultiGzDecoder;
 
 use super::digests::{DigestReader, Pass};
-use super::errors::{malformed, unsupported};
+use super::errors::{malformed, unreadable, unsupported};
 use super::format::Format;
 use super::options::Import;
 use super::rows::Row;
@@ -104,8 +104,4 @@ const fn binary_format(sample: &[u8]) -> Option<&'static str> {
         [b'A', b'R', b'R', b'O', b'W', b'1', 0, ..] => "Arrow; export it as JSON Lines or CSV",
         _ => return None,
     })
-}
-
-fn unreadable(error: io::Error) -> Refusal {
-    malformed(format!("cannot read the file: {error}"))
 }

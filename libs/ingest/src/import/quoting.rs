@@ -23,6 +23,7 @@ pub enum Quoting {
 }
 
 /// Collected while a file is read as CSV. Lines are those of the first occurrence.
+#[derive(Default)]
 pub(super) struct Evidence {
     delimiter: u8,
     header_line: u64,
@@ -88,23 +89,8 @@ pub(super) const fn unescape(byte: u8, delimiter: u8) -> Option<u8> {
 }
 
 impl Evidence {
-    pub(super) const fn new(delimiter: u8, header_line: u64) -> Self {
-        Self {
-            delimiter,
-            header_line,
-            opening_quote_line: None,
-            quoted_line_end_line: None,
-            escape_line: None,
-            has_doubled_quote: false,
-            has_empty_quotes: false,
-            has_bare_quote: false,
-            has_bare_backslash: false,
-            is_after_backslash: false,
-            delimiter_count: 0,
-            width: 0,
-            header_width: None,
-            needs_quotes: false,
-        }
+    pub(super) fn new(delimiter: u8, header_line: u64) -> Self {
+        Self { delimiter, header_line, ..Self::default() }
     }
 
     /// Refuses a file that another [`Quoting`] reads as well as CSV's, with another result.

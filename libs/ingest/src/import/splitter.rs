@@ -6,7 +6,7 @@ use std::io::BufRead;
 use anyhow::{Context, Result};
 
 use super::dialect::Dialect;
-use super::errors::malformed;
+use super::errors::{malformed, unreadable};
 use super::quoting::{Evidence, Quoting, unescape};
 use super::rows::{Cell, ROW_BYTES_MAX, not_utf8};
 
@@ -93,9 +93,7 @@ impl<R: BufRead> Splitter<R> {
 
     fn fill(&mut self, row: &mut Fields) -> Result<bool> {
         while !row.has_line_end {
-            let chunk = self.reader.fill_buf();
-            let chunk =
-                chunk.map_err(|error| malformed(format!("cannot read the file: {error}")))?;
+            let chunk = self.reader.fill_buf().map_err(unreadable)?;
             if chunk.is_empty() {
                 return self.machine.end_input(row);
             }

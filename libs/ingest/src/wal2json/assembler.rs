@@ -28,6 +28,7 @@ const NO_IDENTITY: &str = "the transaction has neither an xid nor an LSN, so it 
 const BAD_TIMESTAMP: &str =
     "the timestamp is not ISO 8601 with a UTC offset, so records get no event time";
 
+#[derive(Default)]
 pub(crate) struct Assembler {
     open: Option<Open>,
     /// The start of the unparsed part of the current line.
@@ -53,16 +54,8 @@ struct Open {
 pub(crate) struct Boundary(pub(crate) Option<Lsn>);
 
 impl Assembler {
-    pub(crate) const fn new(ingested_through: Option<Lsn>, row_bytes_max: usize) -> Self {
-        Self {
-            open: None,
-            offset: 0,
-            multiline: None,
-            ingested_through,
-            row_bytes_max,
-            recent_xids: VecDeque::new(),
-            warned: BTreeSet::new(),
-        }
+    pub(crate) fn new(ingested_through: Option<Lsn>, row_bytes_max: usize) -> Self {
+        Self { ingested_through, row_bytes_max, ..Self::default() }
     }
 
     /// The next complete transaction, or `None` at the end of this file.
