@@ -17,7 +17,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, complain};
 use super::record_json;
 use super::register::RegisterArgs;
-use super::text::plain;
+use super::text::or_unknown;
 use crate::register::{Register, RegisterOptions, RegisterUrl};
 
 /// What to look at.
@@ -176,7 +176,7 @@ fn segments(log: &Path, output: Output) -> Result<Exit> {
         };
         format!(
             "node {}: {state}, {} preallocated segments",
-            plain(&json["node"]),
+            or_unknown(report.node),
             report.spares.len()
         )
     })?;
@@ -200,10 +200,10 @@ fn segments(log: &Path, output: Output) -> Result<Exit> {
             );
             let end = match &segment.end {
                 None | Some(ScanEnd::Whole { .. }) => String::new(),
-                Some(ScanEnd::Torn { .. }) => format!("; {}", plain(&json["end"])),
+                Some(ScanEnd::Torn { .. }) => format!("; {}", or_unknown(json["end"].as_str())),
                 Some(ScanEnd::Rot(corruption)) => format!("; corrupt: {corruption}"),
             };
-            format!("{}: {content}; {}{end}", segment.segment, plain(&json["seal"]))
+            format!("{}: {content}; {}{end}", segment.segment, or_unknown(json["seal"].as_str()))
         })?;
     }
     Ok(exit)

@@ -8,7 +8,7 @@ use status::{Cluster, Health, Log, Register, Status};
 use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::Output;
-use super::text::{duration_ms, escaped, phase, spaced};
+use super::text::{duration_ms, escaped, or_unknown, phase, spaced};
 
 /// Shows the cluster's health, and the state of one node.
 #[derive(Args, Debug)]
@@ -38,7 +38,7 @@ fn status_text(status: &Status) -> String {
     let Status { counters, log, .. } = status;
     let mut lines = health_lines(status.health.as_ref());
     let roles = Vec::from_iter(status.roles.iter().map(|role| spaced(role)));
-    let epoch = status.epoch.map_or("unknown".to_owned(), |epoch| epoch.to_string());
+    let epoch = or_unknown(status.epoch);
     lines.extend([
         format!(
             "node      {}, up {}, start number {}",
@@ -49,15 +49,12 @@ fn status_text(status: &Status) -> String {
         format!("epoch     {epoch}, serving: {}", status.serving),
         match &status.recovery {
             None => "recovery  this node is no leader candidate".to_owned(),
-            Some(state) => format!(
-                "recovery  {}",
-                phase(&state.phase, state.since_ms, &state.cause, &state.waiting_for)
-            ),
+            Some(state) => format!("recovery  {}", phase(state)),
         },
         format!(
             "roles     {}; leader: {}",
             if roles.is_empty() { "none".to_owned() } else { roles.join(", ") },
-            escaped(status.plan.as_ref().map_or("unknown", |plan| &plan.leader))
+            or_unknown(status.plan.as_ref().map(|plan| &plan.leader))
         ),
     ]);
     lines.extend(status.cluster.iter().flat_map(cluster_lines));
@@ -132,7 +129,7 @@ fn health_lines(health: Option<&Health>) -> Vec<String> {
 }
 
 fn cluster_lines(cluster: &Cluster) -> Vec<String> {
-    let checksum = escaped(cluster.definition.as_deref().unwrap_or("unknown"));
+    let checksum = or_unknown(cluster.definition.as_ref());
     let mut lines = vec![format!("cluster   {}, configuration checksum {checksum}", cluster.name)];
     for link in &cluster.nodes {
         let mut line = format!(
@@ -152,7 +149,7 @@ fn cluster_lines(cluster: &Cluster) -> Vec<String> {
 }
 
 fn register_line(register: Option<&Register>) -> String {
-    let at = escaped(register.map_or("unknown", |register| &register.at));
+    let at = or_unknown(register.map(|register| &register.at));
     let Some(Register { state, since_ms: Some(since_ms), last_error, .. }) = register else {
         return format!("register  {at}, not used by this node so far");
     };

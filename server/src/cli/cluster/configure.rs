@@ -7,11 +7,12 @@ use clap::Args;
 use cli_support::units::parse_seconds;
 use common::NodeId;
 use common::configuration::Reconfiguration;
-use serde_json::{Value, json};
+use serde_json::json;
+use status::{Change, Leadership, Plan};
 
 use super::members::LOOK_EVERY;
 use super::node_id;
-use super::survey::{description_of, names};
+use super::survey::{Survey, change_text};
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, complain};
@@ -73,42 +74,30 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
             client.close().await;
         }
         let seen = wait_for_report(args, output).await?;
-        let (plan, change) = (&seen["plan"], &seen["change"]);
-        let target = if change.is_null() { plan } else { change };
-        let mut warnings: Vec<&str> = names(&seen["warnings"]);
-        if target["replication"] == 1 && args.replication.is_some() {
+        let plan = seen.plan().cloned().unwrap_or_default();
+        let Leadership { change, warnings, .. } = seen.leadership().cloned().unwrap_or_default();
+        let replication = change.as_ref().map_or(plan.replication, |change| change.replication);
+        let mut warnings = Vec::from_iter(warnings.iter().map(String::as_str));
+        if replication == 1 && args.replication.is_some() {
             warnings.push("with replication 1, the loss of one disk loses data");
         }
-        let is_exact = target["replication"] != 1
-            && plan["min_replicas"].as_u64() >= target["replication"].as_u64();
-        if is_exact {
+        if replication != 1 && plan.min_replicas >= Some(replication) {
             warnings
                 .push("min_replicas equals the replication, so one absent log server stops writes");
         }
         warnings.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
-        let log_servers = [names(&plan["log_servers"]), names(&plan["absent"])].concat();
         let json = json!({
-            "log_servers": log_servers,
-            "replication": plan["replication"],
-            "min_replicas": plan["min_replicas"],
-            "proxies": plan["proxies"],
-            "resolvers": plan["resolvers"],
-            "change": change,
+            "log_servers": Vec::from_iter(plan.slots()),
+            "replication": plan.replication,
+            "min_replicas": plan.min_replicas,
+            "proxies": plan.proxies,
+            "resolvers": plan.resolvers,
+            "change": seen.json()["change"],
             "warnings": warnings,
         });
-        output.print(&json, || text(&json))?;
+        output.print(&json, || text(&plan, change.as_ref()))?;
         Ok(Exit::Done)
     })
-}
-
-/// One line about a change in progress.
-pub(super) fn change_text(change: &Value) -> String {
-    format!(
-        "to {} with replication {}: {}",
-        names(&change["log_servers"]).join(", "),
-        change["replication"],
-        change["progress"].as_str().unwrap_or_default()
-    )
 }
 
 impl ConfigureArgs {
@@ -125,17 +114,20 @@ impl ConfigureArgs {
 }
 
 /// The cluster as a serving leader describes it; with `--wait`, once no change is in progress.
-async fn wait_for_report(args: &ConfigureArgs, output: Output) -> Result<Value> {
+async fn wait_for_report(args: &ConfigureArgs, output: Output) -> Result<Survey> {
     let patience = if args.wait > 0 { Duration::from_secs(args.wait) } else { REPORT_PATIENCE };
     let (began, mut state) = (Instant::now(), "no leader is serving".to_owned());
     loop {
-        match description_of(&args.connect).await {
+        match Survey::take(&args.connect).await {
             // A leader that was overtaken may not know it yet.
-            Ok(seen) if seen["phase"] == "serving" && seen["leader_epoch"] == seen["epoch"] => {
-                if args.wait == 0 || seen["change"].is_null() {
-                    return Ok(seen);
-                }
-                let now = format!("changing {}", change_text(&seen["change"]));
+            Ok(seen)
+                if seen.leadership().is_some_and(|leader| {
+                    leader.phase == "serving" && Some(leader.epoch) == seen.epoch()
+                }) =>
+            {
+                let change = seen.leadership().and_then(|leader| leader.change.as_ref());
+                let Some(change) = change.filter(|_| args.wait > 0) else { return Ok(seen) };
+                let now = format!("changing {}", change_text(change));
                 if now != state {
                     output.say(&now);
                 }
@@ -152,19 +144,16 @@ async fn wait_for_report(args: &ConfigureArgs, output: Output) -> Result<Value> 
     }
 }
 
-fn text(json: &Value) -> String {
-    let list = |key: &str| names(&json[key]).join(", ");
+fn text(plan: &Plan, change: Option<&Change>) -> String {
     let mut lines = vec![
-        format!("log servers  {}", list("log_servers")),
-        format!("replication  {}", json["replication"]),
-        format!("proxies      {}", list("proxies")),
-        format!("resolvers    {}", list("resolvers")),
+        format!("log servers  {}", Vec::from_iter(plan.slots().cloned()).join(", ")),
+        format!("replication  {}", plan.replication),
+        format!("proxies      {}", plan.proxies.join(", ")),
+        format!("resolvers    {}", plan.resolvers.join(", ")),
     ];
-    if !json["min_replicas"].is_null() {
-        lines.insert(2, format!("min replicas {}", json["min_replicas"]));
+    if let Some(minimum) = plan.min_replicas {
+        lines.insert(2, format!("min replicas {minimum}"));
     }
-    if !json["change"].is_null() {
-        lines.push(format!("changing     {}", change_text(&json["change"])));
-    }
+    lines.extend(change.map(|change| format!("changing     {}", change_text(change))));
     lines.join("\n")
 }

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use common::NodeId;
 use common::membership::MemberChange;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::survey::description_of;
+use super::survey::Survey;
 use super::{MemberArgs, risks};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
@@ -28,7 +28,12 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
         let client = args.connect.open().await?;
         let warnings = match change {
             MemberChange::Restore => Vec::new(),
-            _ => risks::of_leaving(&description_of(&args.connect).await?, &node.to_string()),
+            _ => {
+                let seen = Survey::take(&args.connect).await?;
+                let plan = seen.plan().cloned().unwrap_or_default();
+                let leader = seen.leadership().cloned().unwrap_or_default();
+                risks::of_leaving(&plan, &leader, &seen.reachable(), &node.to_string())
+            }
         };
         client.change_member(node, change).await?;
         client.close().await;
@@ -51,21 +56,22 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
 }
 
 /// Until the node is no log server of the live epoch, present or absent: who is then.
-async fn wait_for_replacement(args: &MemberArgs, node: NodeId) -> Result<Vec<Value>> {
+async fn wait_for_replacement(args: &MemberArgs, node: NodeId) -> Result<Vec<String>> {
     let deadline = Instant::now() + Duration::from_secs(args.wait);
-    let name = json!(node.to_string());
+    let name = node.to_string();
     loop {
-        let seen = description_of(&args.connect).await;
-        let plan = seen.as_ref().map(|seen| seen["plan"].clone()).unwrap_or_default();
-        let list = |role: &str| plan[role].as_array().cloned().unwrap_or_default();
-        let (present, absent) = (list("log_servers"), list("absent"));
-        let has_slot = present.contains(&name) || absent.contains(&name);
-        if !present.is_empty() && !has_slot {
-            return Ok(present);
+        let seen = Survey::take(&args.connect).await;
+        if let Ok(Some(plan)) = seen.as_ref().map(Survey::plan)
+            && !plan.log_servers.is_empty()
+            && !plan.slots().any(|slot| *slot == name)
+        {
+            return Ok(plan.log_servers.clone());
         }
         if Instant::now() >= deadline {
             let waits = match seen {
-                Ok(seen) => seen["members"]["seats_waiting"].to_string(),
+                Ok(seen) => {
+                    json!(seen.leadership().map(|leader| &leader.members.seats_waiting)).to_string()
+                }
                 Err(error) => format!("{error:#}"),
             };
             let what =
