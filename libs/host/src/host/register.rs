@@ -11,16 +11,16 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use common::register::{RegisterAnswer, RegisterOutcome, RegisterRequest};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::elapsed_ms;
 use crate::register::{Register, RegisterOptions, RegisterUrl};
+use crate::worker::Worker;
 
 /// Requests that wait; the leader has one at a time, and gives a few up while a server hangs.
 const REQUESTS_MAX: usize = 16;
@@ -31,15 +31,14 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The register as the loop sees it.
 pub(super) struct RegisterThread {
-    requests: Option<mpsc::Sender<RegisterRequest>>,
+    requests: mpsc::Sender<RegisterRequest>,
     answers: mpsc::Receiver<RegisterAnswer>,
     /// Answers that need no register.
     refusals: VecDeque<RegisterAnswer>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
     kind: &'static str,
     place: String,
     history: Arc<Mutex<History>>,
+    _worker: Worker,
 }
 
 /// How the register has answered so far.
@@ -82,43 +81,21 @@ impl RegisterThread {
         };
         let (requests, asked) = mpsc::channel(REQUESTS_MAX);
         let (answered, answers) = mpsc::channel(ANSWERS_MAX);
-        let (stop, stopped) = oneshot::channel();
         let history = Arc::new(Mutex::new(History::default()));
         let shared = Arc::clone(&history);
         // The file answers from memory.
         let probe = if options.url == RegisterUrl::File { None } else { Some(PROBE_INTERVAL) };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = std::thread::Builder::new()
-            .name("register".to_owned())
-            .spawn(move || {
-                runtime.block_on(async {
-                    tokio::select! {
-                        biased;
-                        () = serve(register, asked, answered, probe, &shared) => {}
-                        _ = stopped => {}
-                    }
-                });
-                // A name look-up may take its time yet.
-                runtime.shutdown_background();
-            })
-            .context("starting the register thread")?;
-        Ok(Self {
-            requests: Some(requests),
-            answers,
-            refusals: VecDeque::new(),
-            stop: Some(stop),
-            thread: Some(thread),
-            kind: options.url.kind(),
-            place,
-            history,
-        })
+        let _worker = Worker::start("register", async move || {
+            serve(register, asked, answered, probe, &shared).await;
+        })?;
+        let kind = options.url.kind();
+        Ok(Self { requests, answers, refusals: VecDeque::new(), kind, place, history, _worker })
     }
 
     /// Submits a request; [`RegisterThread::answer`] brings the answer. What there is no room for is
     /// unavailable.
     pub(super) fn ask(&mut self, request: RegisterRequest) -> Result<(), Ended> {
-        let requests = self.requests.as_ref().ok_or(Ended)?;
-        match requests.try_send(request) {
+        match self.requests.try_send(request) {
             Ok(()) => {}
             Err(TrySendError::Full(RegisterRequest { id, .. })) => {
                 let what = "earlier register requests are still pending".to_owned();
@@ -156,16 +133,6 @@ impl RegisterThread {
             since_ms: history.since.map(elapsed_ms),
             answers: history.answers,
             last_error,
-        }
-    }
-}
-
-impl Drop for RegisterThread {
-    fn drop(&mut self) {
-        drop((self.requests.take(), self.stop.take()));
-        if let Some(thread) = self.thread.take() {
-            // Its panic was told when it happened.
-            let _ = thread.join();
         }
     }
 }
