@@ -87,20 +87,16 @@ impl api_listener::Login for Login {
         Ok(Box::new(self.account.begin_pull(node_max)?))
     }
 
-    fn pause_within(
-        &self,
-        direction: api_listener::Direction,
-        longest: Duration,
-    ) -> Result<Duration, Refusal> {
-        self.account.pause_within(direction.into(), longest)
+    fn pause_within(&self, direction: Direction, longest: Duration) -> Result<Duration, Refusal> {
+        self.account.pause_within(direction, longest)
     }
 
-    fn charge(&self, direction: api_listener::Direction, bytes: u64) {
-        self.account.charge(direction.into(), bytes);
+    fn charge(&self, direction: Direction, bytes: u64) {
+        self.account.charge(direction, bytes);
     }
 
-    fn refund(&self, direction: api_listener::Direction, bytes: u64) {
-        self.account.refund(direction.into(), bytes);
+    fn refund(&self, direction: Direction, bytes: u64) {
+        self.account.refund(direction, bytes);
     }
 }
 
@@ -140,14 +136,5 @@ impl api::Caller for Login {
             Permission::Cursor(name) => Denied::named("use", "cursor", name),
         };
         self.access.deny(&self.caller, &denied)
-    }
-}
-
-impl From<api_listener::Direction> for Direction {
-    fn from(direction: api_listener::Direction) -> Self {
-        match direction {
-            api_listener::Direction::Read => Self::Read,
-            api_listener::Direction::Write => Self::Write,
-        }
     }
 }

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
+use api_listener::Direction;
 use cli_support::units;
 use serde::Deserialize;
 use serde_json::Value;
@@ -24,12 +25,6 @@ pub(super) struct Limits {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "Value")]
 struct Rate(NonZeroU64);
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Direction {
-    Write,
-    Read,
-}
 
 /// It may be overdrawn, so that a request of any size can pass. It counts bytes rather than time, so that a
 /// changed rate applies at once.
@@ -69,15 +64,6 @@ impl TryFrom<Value> for Rate {
                 "the rate {value} must be a number of bytes above 0, or a size such as \"10MB\""
             )
         })
-    }
-}
-
-impl Direction {
-    pub(super) const fn setting(self) -> &'static str {
-        match self {
-            Self::Write => "write_bytes_per_second",
-            Self::Read => "read_bytes_per_second",
-        }
     }
 }
 

@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
 use anyhow::Result;
+pub(crate) use api_listener::Direction;
 use cli_support::exit::Failure;
 use cli_support::toml_file;
 use common::transport::tls::ServerTls;
@@ -41,7 +42,6 @@ pub(crate) use self::http::Peer;
 use self::identity::Trust;
 pub(crate) use self::identity::{Caller, Principal, Protocol};
 pub(crate) use self::kafka::KafkaAdmission;
-pub(crate) use self::limits::Direction;
 pub(crate) use self::names::{Lookups, Names};
 pub(crate) use self::native::{Verdict, check_message, check_pulled};
 pub(crate) use self::policy::Grants;

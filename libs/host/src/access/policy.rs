@@ -14,8 +14,8 @@ use common::catalog::{API_OUTCOMES, check_name};
 use kafka::{Acl, AclGrant, Quota};
 use serde::Deserialize;
 
-use super::Principal;
-use super::limits::{Direction, Limits};
+use super::limits::Limits;
+use super::{Direction, Principal};
 
 /// Read by cluster admins, and written by no client.
 const AUDIT_STREAM: &str = common::catalog::AUDIT;

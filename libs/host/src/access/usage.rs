@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use common::{Code, Refusal};
 
-use super::limits::{Bucket, Direction, Limits};
-use super::{Access, Principal};
+use super::limits::{Bucket, Limits};
+use super::{Access, Direction, Principal};
 
 /// A principal's refusals are logged this often at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -166,7 +166,11 @@ impl Account {
             return Ok(pause);
         }
         let rate = self.rate(direction).unwrap_or_default();
-        let mut refusal = self.refuse(&mut lock(&self.usage), direction.setting(), rate);
+        let setting = match direction {
+            Direction::Write => "write_bytes_per_second",
+            Direction::Read => "read_bytes_per_second",
+        };
+        let mut refusal = self.refuse(&mut lock(&self.usage), setting, rate);
         refusal.retry_after_ms = (pause - longest).as_millis().try_into().unwrap_or(u32::MAX);
         Err(refusal)
     }
