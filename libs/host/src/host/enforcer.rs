@@ -28,6 +28,7 @@ use common::retention::{Expiry, Retention};
 use common::{Halt, NodeId, StreamId, Version};
 use status::Status;
 use tokio::sync::watch;
+use tokio::task::spawn_local;
 
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
@@ -49,22 +50,28 @@ const TIDY_STEPS_MAX: usize = 64;
 /// After a pass that failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The settings of the enforcer.
-struct EnforcerOptions {
+/// The settings of the passes, and what each leaves for the next.
+struct Passes {
     node: NodeId,
     cluster: OwnClient,
     /// Between two passes.
-    pass: Duration,
-    pull_streams_max: u64,
+    interval: Duration,
     /// With an archive, its grace period.
     compaction_lag_max: Option<Duration>,
     ages: AgesFile,
     audit: AuditRetention,
+    purge: Purge,
+    /// The ledger could be read since.
+    served_since: Instant,
+    /// The floors that were enforced, by stream.
+    carried_out: BTreeMap<StreamId, Version>,
+    duty: watch::Sender<tables::Duty>,
+    report: Arc<Mutex<Report>>,
 }
 
 pub(super) struct Enforcer {
     /// The thread takes them when the first epoch serves.
-    options: Option<EnforcerOptions>,
+    passes: Option<Passes>,
     running: Option<(Arc<Mutex<Report>>, Worker)>,
 }
 
@@ -77,25 +84,28 @@ struct Report {
 
 impl Enforcer {
     pub(super) fn new(node: NodeId, config: &Config, ages: AgesFile, cluster: OwnClient) -> Self {
-        let options = EnforcerOptions {
+        let passes = Passes {
             node,
             cluster,
-            pass: config.retention_pass,
-            pull_streams_max: config.knobs.pull_streams_max,
+            interval: config.retention_pass,
             compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
             ages,
             audit: AuditRetention::new(node, &config.knobs),
+            purge: Purge::new(config.knobs.pull_streams_max),
+            served_since: Instant::now(),
+            carried_out: BTreeMap::new(),
+            duty: watch::Sender::new(None),
+            report: Arc::default(),
         };
-        Self { options: Some(options), running: None }
+        Self { passes: Some(passes), running: None }
     }
 }
 
 impl Service for Enforcer {
     fn serve(&mut self) -> Result<(), Halt> {
-        let options = self.options.take().expect("the enforcer is started once");
-        let report = Arc::<Mutex<Report>>::default();
-        let shared = Arc::clone(&report);
-        match Worker::start("retention", async move || keep(&options, &shared).await) {
+        let passes = self.passes.take().expect("the enforcer is started once");
+        let report = Arc::clone(&passes.report);
+        match Worker::start("retention", async move || passes.run().await) {
             Ok(worker) => self.running = Some((report, worker)),
             Err(error) => tracing::error!("retention is not enforced: {error:#}"),
         }
@@ -111,168 +121,146 @@ impl Service for Enforcer {
     }
 }
 
-/// What the passes before have left.
-struct Done {
-    /// The ledger could be read since.
-    served_since: Instant,
-    ages: AgesFile,
-    /// The floors that were enforced, by stream.
-    carried_out: BTreeMap<StreamId, Version>,
-    groups: Rc<Groups>,
-    purge: Purge,
-    audit: AuditRetention,
-    duty: watch::Sender<tables::Duty>,
-}
+impl Passes {
+    async fn run(mut self) {
+        // Once connected, it finds its way back by itself. Files of certificates are read once, as by the
+        // node.
+        let mut client = None;
+        let groups = Rc::<Groups>::default();
+        self.served_since = Instant::now();
+        loop {
+            let passed = match &client {
+                Some(client) => self.pass(client, &groups).await,
+                None => match self.cluster.try_connect().await {
+                    Ok(connected) => {
+                        let duty = self.duty.subscribe();
+                        let lag_max = self.compaction_lag_max;
+                        let groups = Rc::clone(&groups);
+                        spawn_local(tables::compact(connected.clone(), groups, duty, lag_max));
+                        spawn_local(tables::expire(connected.clone(), self.duty.subscribe()));
+                        client = Some(connected);
+                        continue;
+                    }
+                    Err(error) => {
+                        self.served_since = Instant::now();
+                        Err(error)
+                    }
+                },
+            };
+            let wait = if passed.is_ok() { self.interval } else { RETRY };
+            let error = passed.err().map(|error| format!("{error:#}"));
+            if let Some(error) = &error {
+                tracing::debug!("retention is not enforced: {error}");
+            }
+            with(&self.report, |report| report.found.last_error = error);
+            tokio::time::sleep(wait).await;
+        }
+    }
 
-async fn keep(options: &EnforcerOptions, report: &Mutex<Report>) {
-    // Once connected, it finds its way back by itself. Files of certificates are read once, as by the node.
-    let mut client = None;
-    let mut done = Done {
-        served_since: Instant::now(),
-        ages: options.ages.clone(),
-        carried_out: BTreeMap::new(),
-        groups: Rc::default(),
-        purge: Purge::new(options.pull_streams_max),
-        audit: options.audit.clone(),
-        duty: watch::Sender::new(None),
-    };
-    loop {
-        let passed = match &client {
-            Some(client) => pass(client, options.node, report, &mut done).await,
-            None => match options.cluster.try_connect().await {
-                Ok(connected) => {
-                    let (groups, duty) = (Rc::clone(&done.groups), done.duty.subscribe());
-                    tokio::task::spawn_local(tables::compact(
-                        connected.clone(),
-                        groups,
-                        duty,
-                        options.compaction_lag_max,
-                    ));
-                    tokio::task::spawn_local(tables::expire(
-                        connected.clone(),
-                        done.duty.subscribe(),
-                    ));
-                    client = Some(connected);
-                    continue;
-                }
-                Err(error) => {
-                    done.served_since = Instant::now();
-                    Err(error)
-                }
-            },
-        };
-        let wait = if passed.is_ok() { options.pass } else { RETRY };
-        let error = passed.err().map(|error| format!("{error:#}"));
-        if let Some(error) = &error {
-            tracing::debug!("retention is not enforced: {error}");
+    async fn pass(&mut self, client: &Client, groups: &Groups) -> Result<()> {
+        let looked = async {
+            Ok((
+                client.cluster().await?,
+                client.list_retention().await?,
+                client.read_version().await?,
+            ))
         }
-        with(report, |report| report.found.last_error = error);
-        tokio::time::sleep(wait).await;
+        .await;
+        let (view, all, committed) =
+            looked.inspect_err(|_: &anyhow::Error| self.served_since = Instant::now())?;
+        self.ages.observe(committed);
+        let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == self.node);
+        self.duty.send_replace(enforces.then(|| self.ages.ages()));
+        let (cursors, overdue) = overdue(&all);
+        with(&self.report, |report| {
+            report.found.enforces = enforces;
+            report.found.streams =
+                all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
+            let count = overdue.len() as u64;
+            if count > report.found.overdue_cursors {
+                tracing::warn!(
+                    code = "cursors_overdue",
+                    "{count} cursors with expired leases are retaining data"
+                );
+            }
+            report.found.cursors = cursors;
+            report.found.overdue_cursors = count;
+            report.found.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
+        });
+        let mut failed = None;
+        if enforces {
+            // A floor that somebody has left behind is carried out once.
+            let is_due = |(stream, retention): &&(StreamId, Retention)| {
+                let carried_out = self.carried_out.get(stream);
+                is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
+            };
+            let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
+            let passed = groups.passed(client, &all).await;
+            // Policies are enforced even if the groups' offsets are unknown.
+            let known = passed.as_ref().ok();
+            let read_through = |stream| {
+                known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO)
+            };
+            for some in due.chunks(IN_FLIGHT) {
+                failed = self.enforce(client, some, read_through).await.err().or(failed);
+            }
+            failed = passed.err().or(failed);
+            // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
+            failed = self.purge.pass(client, &all).await.err().or(failed);
+            failed = tidy(client).await.err().or(failed);
+        }
+        let audited = self.audit.pass(client, (&view, committed), &all, &self.ages.ages()).await;
+        failed = failed.or(audited.err());
+        with(&self.report, |report| report.found.audit_differs = self.audit.differs());
+        if let Some(error) = failed {
+            return Err(error);
+        }
+        with(&self.report, |report| {
+            report.found.passes += 1;
+            report.last_pass = Some(Instant::now());
+        });
+        Ok(())
     }
-}
 
-async fn pass(
-    client: &Client,
-    node: NodeId,
-    report: &Mutex<Report>,
-    done: &mut Done,
-) -> Result<()> {
-    let looked = async {
-        Ok((client.cluster().await?, client.list_retention().await?, client.read_version().await?))
-    }
-    .await;
-    let (view, all, committed) =
-        looked.inspect_err(|_: &anyhow::Error| done.served_since = Instant::now())?;
-    done.ages.observe(committed);
-    let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == node);
-    done.duty.send_replace(enforces.then(|| done.ages.ages()));
-    let (cursors, overdue) = overdue(&all);
-    with(report, |report| {
-        report.found.enforces = enforces;
-        report.found.streams =
-            all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
-        let count = overdue.len() as u64;
-        if count > report.found.overdue_cursors {
-            tracing::warn!(
-                code = "cursors_overdue",
-                "{count} cursors with expired leases are retaining data"
-            );
+    /// Enforces some streams at once; all of them, whatever becomes of one.
+    async fn enforce(
+        &mut self,
+        client: &Client,
+        streams: &[StreamId],
+        read_through: impl Fn(StreamId) -> Version,
+    ) -> Result<()> {
+        let served_for = self.served_since.elapsed();
+        let mut enforcing = tokio::task::JoinSet::new();
+        for stream in streams.iter().copied() {
+            let (client, clock, limit) =
+                (client.clone(), (self.ages.ages(), served_for), read_through(stream));
+            enforcing.spawn(async move {
+                (stream, client.enforce_retention_within(stream, clock, limit).await)
+            });
         }
-        report.found.cursors = cursors;
-        report.found.overdue_cursors = count;
-        report.found.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
-    });
-    let mut failed = None;
-    if enforces {
-        // A floor that somebody has left behind is carried out once.
-        let is_due = |(stream, retention): &&(StreamId, Retention)| {
-            let carried_out = done.carried_out.get(stream);
-            is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
-        };
-        let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
-        let passed = done.groups.passed(client, &all).await;
-        // Policies are enforced even if the groups' offsets are unknown.
-        let known = passed.as_ref().ok();
-        let read_through =
-            |stream| known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO);
-        for some in due.chunks(IN_FLIGHT) {
-            failed = enforce(client, some, read_through, report, done).await.err().or(failed);
+        let mut result = Ok(());
+        while let Some(enforced) = enforcing.join_next().await {
+            let (stream, enforced) = enforced?;
+            match enforced {
+                Ok(Enforced { floor, dropped }) => {
+                    for name in &dropped {
+                        tracing::warn!(%stream, cursor = name, "cursor dropped: its lease expired");
+                    }
+                    with(&self.report, |report| {
+                        report.found.cursors_dropped += dropped.len() as u64
+                    });
+                    self.carried_out.insert(stream, floor);
+                }
+                Err(error) => result = Err(error).with_context(|| format!("{stream}")),
+            }
         }
-        failed = passed.err().or(failed);
-        // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
-        failed = done.purge.pass(client, &all).await.err().or(failed);
-        failed = tidy(client).await.err().or(failed);
+        result
     }
-    failed =
-        failed.or(done.audit.pass(client, (&view, committed), &all, &done.ages.ages()).await.err());
-    with(report, |report| report.found.audit_differs = done.audit.differs());
-    if let Some(error) = failed {
-        return Err(error);
-    }
-    with(report, |report| {
-        report.found.passes += 1;
-        report.last_pass = Some(Instant::now());
-    });
-    Ok(())
 }
 
 /// Whether a stream has a cursor or a policy.
 pub(super) fn is_held(retention: &Retention) -> bool {
     !retention.cursors.is_empty() || !retention.policy.is_none()
-}
-
-/// Enforces some streams at once; all of them, whatever becomes of one.
-async fn enforce(
-    client: &Client,
-    streams: &[StreamId],
-    read_through: impl Fn(StreamId) -> Version,
-    report: &Mutex<Report>,
-    done: &mut Done,
-) -> Result<()> {
-    let served_for = done.served_since.elapsed();
-    let mut enforcing = tokio::task::JoinSet::new();
-    for stream in streams.iter().copied() {
-        let (client, clock, limit) =
-            (client.clone(), (done.ages.ages(), served_for), read_through(stream));
-        enforcing.spawn(async move {
-            (stream, client.enforce_retention_within(stream, clock, limit).await)
-        });
-    }
-    let mut result = Ok(());
-    while let Some(enforced) = enforcing.join_next().await {
-        let (stream, enforced) = enforced?;
-        match enforced {
-            Ok(Enforced { floor, dropped }) => {
-                for name in &dropped {
-                    tracing::warn!(%stream, cursor = name, "cursor dropped: its lease expired");
-                }
-                with(report, |report| report.found.cursors_dropped += dropped.len() as u64);
-                done.carried_out.insert(stream, floor);
-            }
-            Err(error) => result = Err(error).with_context(|| format!("{stream}")),
-        }
-    }
-    result
 }
 
 async fn tidy(client: &Client) -> Result<()> {
