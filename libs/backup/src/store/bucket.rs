@@ -10,6 +10,7 @@ use futures_util::{FutureExt, TryFutureExt};
 
 use super::mount::Threads;
 use super::timeouts;
+use crate::shell::Shell;
 use crate::{Error, S3Options, Store};
 
 /// Deleting a file may take as long as moving this many bytes.

@@ -6,24 +6,22 @@ mod s3;
 mod shell;
 mod timeouts;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{GetOptions, ObjectStore, PutMode, PutPayload};
 
 use self::s3::Bucket;
 pub use self::s3::S3Options;
 pub use self::shell::{back_up, prune, verify};
-use crate::shell::Creation;
+use crate::shell::Shell;
 use crate::{Error, ErrorKind, Result};
 
 /// The limit of S3 for one request.
@@ -81,11 +79,6 @@ impl Store {
         Ok(Self { objects, location: location.trim_end_matches('/').to_owned(), kind })
     }
 
-    /// The object's path or URL, for messages.
-    pub(crate) fn locate(&self, name: &str) -> String {
-        format!("{}/{name}", self.location)
-    }
-
     /// The location, independent of the working directory.
     pub(crate) fn absolute_location(&self) -> String {
         let Kind::Directory(directory) = &self.kind else { return self.location.clone() };
@@ -97,49 +90,6 @@ impl Store {
     pub(crate) fn directory(&self) -> Option<&std::path::Path> {
         let Kind::Directory(directory) = &self.kind else { return None };
         Some(directory)
-    }
-
-    /// For cleaning up, which must not wait out an outage.
-    pub(crate) fn without_retries(&self) -> Self {
-        let mut store = self.clone();
-        if let Kind::S3(bucket) = &mut store.kind {
-            bucket.retry_timeout = Duration::ZERO;
-        }
-        store
-    }
-
-    /// Creates a folder that other users cannot enter. `object_store` creates its files with the umask.
-    pub(crate) fn protect(&self, folder: &str) -> Result<()> {
-        let Kind::Directory(directory) = &self.kind else { return Ok(()) };
-        let path = directory.join(folder);
-        common::durable::create_dir_all(&path).map_err(|error| self.failed_io(folder, &error))?;
-        if let Err(error) = restrict(&path, directory) {
-            tracing::warn!(
-                code = "backup_store",
-                "other users can read {}: {error}",
-                path.display()
-            );
-        }
-        Ok(())
-    }
-
-    /// Reads an object, unless it is larger than `bytes_max`.
-    pub(crate) async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes> {
-        self.request(name, || async {
-            let found = match self.objects.get(&Path::from(name)).await {
-                Err(object_store::Error::NotFound { .. }) => {
-                    return Ok(Err(Error::missing(&self.locate(name))));
-                }
-                found => found?,
-            };
-            if found.meta.size > bytes_max {
-                let what =
-                    format!("it has {} bytes; at most {bytes_max} are expected", found.meta.size);
-                return Ok(Err(Error::damaged(&self.locate(name), what)));
-            }
-            found.bytes().await.map(Ok)
-        })
-        .await?
     }
 
     /// Reads an object or a part of it; `None` if it does not exist. The part may end early.
@@ -157,51 +107,6 @@ impl Store {
             }
         })
         .await
-    }
-
-    /// Replaces an object atomically and durably.
-    pub(crate) async fn write(&self, name: &str, payload: PutPayload) -> Result<()> {
-        self.request(name, || self.put(name, &payload, PutMode::Overwrite)).await
-    }
-
-    /// Like [`Store::write`], but never replaces an object. A retried request can find its own.
-    pub(crate) async fn write_new(&self, name: &str, bytes: Bytes) -> Result<Creation> {
-        let payload = PutPayload::from(bytes);
-        self.request(name, || async {
-            match self.put(name, &payload, PutMode::Create).await {
-                // A 409 only means that another request was in progress.
-                Err(error @ object_store::Error::AlreadyExists { .. })
-                    if s3::status(&error) != Some(409) =>
-                {
-                    Ok(Ok(Creation::Exists))
-                }
-                Err(error) if s3::status(&error) == Some(501) => {
-                    let what = s3::describe(&error);
-                    Ok(Err(invalid(format!(
-                        "the server of {} does not support If-None-Match: {what}",
-                        self.location
-                    ))))
-                }
-                result => result.map(|()| Ok(Creation::Created)),
-            }
-        })
-        .await?
-    }
-
-    /// The names and sizes of the objects under a folder.
-    pub(crate) async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
-        self.request(folder, || {
-            let listed = self.objects.list(Some(&Path::from(folder)));
-            listed.map_ok(|object| (object.location.to_string(), object.size)).try_collect()
-        })
-        .await
-    }
-
-    /// The names of the folders directly under a folder.
-    pub(crate) async fn folders(&self, parent: &str) -> Result<Vec<String>> {
-        let path = Path::from(parent);
-        let listed = self.request(parent, || self.objects.list_with_delimiter(Some(&path))).await?;
-        Ok(listed.common_prefixes.iter().map(Path::to_string).collect())
     }
 
     /// The names of the objects and folders directly under a folder.
@@ -251,16 +156,6 @@ impl Store {
             .await?;
         }
         Ok(())
-    }
-
-    /// Deletes the objects of a folder, except those whose names `keep` accepts.
-    pub(crate) async fn delete_in(&self, folder: &str, keep: impl Fn(&str) -> bool) -> Result<()> {
-        if let Kind::Directory(directory) = &self.kind {
-            let deleted =
-                delete_files(&directory.join(folder), |file| keep(&format!("{folder}/{file}")));
-            return ignore_missing(deleted).map_err(|error| self.failed_io(folder, &error));
-        }
-        self.delete(self.list(folder).await?.into_keys().filter(|name| !keep(name)).collect()).await
     }
 
     async fn put(
@@ -314,20 +209,6 @@ fn restrict(path: &std::path::Path, target: &std::path::Path) -> io::Result<()> 
         return Ok(());
     }
     fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o007))
-}
-
-/// A listing of `object_store` would omit the temporary files of a killed process.
-fn delete_files(folder: &std::path::Path, keep: impl Fn(&str) -> bool) -> io::Result<()> {
-    let mut is_empty = true;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if keep(&entry.file_name().to_string_lossy()) {
-            is_empty = false;
-        } else {
-            ignore_missing(fs::remove_file(entry.path()))?;
-        }
-    }
-    if is_empty { fs::remove_dir(folder) } else { Ok(()) }
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

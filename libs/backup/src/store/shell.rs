@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::Client;
 use common::{Version, WallTime};
+use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutMode, PutPayload};
 use ring::rand::{SystemRandom, generate};
 
+use super::{Kind, ignore_missing, invalid, restrict, s3};
 use crate::shell::{Creation, Shell, Target};
-use crate::{Chain, Manifest, Pruned, Restore, Result, Store, internal};
+use crate::{Chain, Error, Manifest, Pruned, Restore, Result, Store, internal};
 
 const OBJECT_BYTES: usize = 8 << 20;
-
-struct StoreShell(Store);
 
 /// Adds a backup to `store`. It includes every commit that was acknowledged before this call.
 ///
@@ -65,13 +68,13 @@ impl Restore {
 }
 
 fn target(store: &Store) -> Target {
-    Arc::new(StoreShell(store.clone()))
+    Arc::new(store.clone())
 }
 
 #[async_trait]
-impl Shell for StoreShell {
+impl Shell for Store {
     fn locate(&self, name: &str) -> String {
-        self.0.locate(name)
+        format!("{}/{name}", self.location)
     }
 
     fn object_bytes(&self) -> usize {
@@ -79,31 +82,86 @@ impl Shell for StoreShell {
     }
 
     fn without_retries(&self) -> Target {
-        target(&self.0.without_retries())
+        let mut store = self.clone();
+        if let Kind::S3(bucket) = &mut store.kind {
+            bucket.retry_timeout = Duration::ZERO;
+        }
+        Arc::new(store)
     }
 
+    /// Creates a folder that other users cannot enter. `object_store` creates its files with the umask.
     fn protect(&self, folder: &str) -> Result<()> {
-        self.0.protect(folder)
+        let Kind::Directory(directory) = &self.kind else { return Ok(()) };
+        let path = directory.join(folder);
+        common::durable::create_dir_all(&path).map_err(|error| self.failed_io(folder, &error))?;
+        if let Err(error) = restrict(&path, directory) {
+            tracing::warn!(
+                code = "backup_store",
+                "other users can read {}: {error}",
+                path.display()
+            );
+        }
+        Ok(())
     }
 
     async fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes> {
-        self.0.read(name, bytes_max).await
+        self.request(name, || async {
+            let found = match self.objects.get(&Path::from(name)).await {
+                Err(object_store::Error::NotFound { .. }) => {
+                    return Ok(Err(Error::missing(&self.locate(name))));
+                }
+                found => found?,
+            };
+            if found.meta.size > bytes_max {
+                let what =
+                    format!("it has {} bytes; at most {bytes_max} are expected", found.meta.size);
+                return Ok(Err(Error::damaged(&self.locate(name), what)));
+            }
+            found.bytes().await.map(Ok)
+        })
+        .await?
     }
 
     async fn write(&self, name: &str, parts: Vec<Bytes>) -> Result<()> {
-        self.0.write(name, parts.into_iter().collect()).await
+        let payload = PutPayload::from_iter(parts);
+        self.request(name, || self.put(name, &payload, PutMode::Overwrite)).await
     }
 
     async fn write_new(&self, name: &str, bytes: Bytes) -> Result<Creation> {
-        self.0.write_new(name, bytes).await
+        let payload = PutPayload::from(bytes);
+        self.request(name, || async {
+            match self.put(name, &payload, PutMode::Create).await {
+                // A 409 only means that another request was in progress.
+                Err(error @ object_store::Error::AlreadyExists { .. })
+                    if s3::status(&error) != Some(409) =>
+                {
+                    Ok(Ok(Creation::Exists))
+                }
+                Err(error) if s3::status(&error) == Some(501) => {
+                    let what = s3::describe(&error);
+                    Ok(Err(invalid(format!(
+                        "the server of {} does not support If-None-Match: {what}",
+                        self.location
+                    ))))
+                }
+                result => result.map(|()| Ok(Creation::Created)),
+            }
+        })
+        .await?
     }
 
     async fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
-        self.0.list(folder).await
+        self.request(folder, || {
+            let listed = self.objects.list(Some(&Path::from(folder)));
+            listed.map_ok(|object| (object.location.to_string(), object.size)).try_collect()
+        })
+        .await
     }
 
     async fn folders(&self, parent: &str) -> Result<Vec<String>> {
-        self.0.folders(parent).await
+        let path = Path::from(parent);
+        let listed = self.request(parent, || self.objects.list_with_delimiter(Some(&path))).await?;
+        Ok(listed.common_prefixes.iter().map(Path::to_string).collect())
     }
 
     async fn delete_in(
@@ -111,7 +169,12 @@ impl Shell for StoreShell {
         folder: &str,
         keep: &(dyn for<'a> Fn(&'a str) -> bool + Sync),
     ) -> Result<()> {
-        self.0.delete_in(folder, keep).await
+        if let Kind::Directory(directory) = &self.kind {
+            let deleted =
+                delete_files(&directory.join(folder), |file| keep(&format!("{folder}/{file}")));
+            return ignore_missing(deleted).map_err(|error| self.failed_io(folder, &error));
+        }
+        self.delete(self.list(folder).await?.into_keys().filter(|name| !keep(name)).collect()).await
     }
 
     async fn wall(&self) -> WallTime {
@@ -134,6 +197,20 @@ impl Shell for StoreShell {
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(work);
     }
+}
+
+/// A listing of `object_store` would omit the temporary files of a killed process.
+fn delete_files(folder: &std::path::Path, keep: impl Fn(&str) -> bool) -> io::Result<()> {
+    let mut is_empty = true;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if keep(&entry.file_name().to_string_lossy()) {
+            is_empty = false;
+        } else {
+            ignore_missing(fs::remove_file(entry.path()))?;
+        }
+    }
+    if is_empty { fs::remove_dir(folder) } else { Ok(()) }
 }
 
 /// Programs spawn these on a runtime with several threads.
