@@ -39,8 +39,7 @@ pub fn adopt(
     }
     // Holds the directory's lock.
     let inputs = Inputs::read(&[directory.to_owned()])?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let old = read_register(&runtime, register, Path::new(""))?;
+    let old = read_register(register, Path::new(""))?;
     let Some(old) = old.filter(|old| old.generations.is_empty()) else {
         let name = &definition.cluster;
         let what = format!(
@@ -52,7 +51,7 @@ pub fn adopt(
     let state = first_register(&inputs, &old, definition, node)?;
     adopt_log(directory, node)?;
     retire_local_register(directory)?;
-    write_register(&runtime, register, Path::new(""), &state)?;
+    write_register(register, Path::new(""), &state)?;
     Ok(Version(inputs.logs[0].last))
 }
 

@@ -90,8 +90,7 @@ fn rebuild(
         RegisterUrl::File => inputs.local(inputs.logs[0].id())?.directory.clone(),
         _ => PathBuf::new(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let stored = read_register(&runtime, register, &home)?;
+    let stored = read_register(register, &home)?;
     if switch::is_interrupted(inputs) {
         if options.dry_run || !(options.accept_loss || options.rolled_back) {
             let what = "recover_interrupted: a salvage has replaced only some of the logs; \
@@ -148,7 +147,7 @@ fn rebuild(
     };
     report.epoch = Some(state.epoch.0);
     if !options.dry_run {
-        let kept = write_register(&runtime, register, &home, &state)?;
+        let kept = write_register(register, &home, &state)?;
         report.kept.extend(kept.map(|at| at.display().to_string()));
     }
     Ok(())

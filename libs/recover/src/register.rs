@@ -3,17 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use cli_support::connect::block_on;
 use cli_support::exit::Failure;
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use millrace_host::register::{
     Register, RegisterError, RegisterOptions, RegisterSetupError, RegisterUrl, ReplaceError,
     corruption, replace,
 };
-use tokio::runtime::Runtime;
 
 /// `None` if the register is corrupt. Creates no file.
 pub(crate) fn read_register(
-    runtime: &Runtime,
     options: &RegisterOptions,
     home: &Path,
 ) -> Result<Option<RegisterState>> {
@@ -28,7 +27,7 @@ pub(crate) fn read_register(
         return Ok(Some(RegisterState::empty()));
     }
     let read = async { Ok(Register::open(options, home)?.apply(RegisterOp::Read).await) };
-    match runtime.block_on(read) {
+    match block_on(async { Ok(read.await) })? {
         Err(RegisterSetupError::File(RegisterError::Corrupt { .. })) => Ok(None),
         Err(error) => Err(error.into()),
         Ok(outcome) if corruption(&outcome).is_some() => Ok(None),
@@ -47,12 +46,11 @@ pub(crate) fn read_register(
 
 /// Where the previous file was kept, if there was one.
 pub(crate) fn write_register(
-    runtime: &Runtime,
     options: &RegisterOptions,
     home: &Path,
     state: &RegisterState,
 ) -> Result<Option<PathBuf>> {
-    match runtime.block_on(replace(options, home, state.encode())) {
+    match block_on(async { Ok(replace(options, home, state.encode()).await) })? {
         Ok(replaced) => Ok(replaced.kept),
         Err(ReplaceError::Setup(error)) => Err(error.into()),
         Err(error) => Err(Failure::unavailable(error.to_string()).into()),

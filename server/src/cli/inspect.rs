@@ -13,6 +13,7 @@ use logserver::format::meta::MetaChoice;
 use logserver::format::scan::ScanEnd;
 use serde_json::{Value, json};
 
+use super::connect::block_on;
 use super::exit::{Exit, Failure};
 use super::output::{Output, complain};
 use super::record_json;
@@ -430,8 +431,7 @@ fn show_register(directory: &Path, options: &RegisterOptions, output: Output) ->
     let is_file = matches!(options.url, RegisterUrl::File | RegisterUrl::SharedFile(_));
     anyhow::ensure!(!is_file || path.exists(), "{} does not exist", path.display());
     let mut register = Register::open(options, directory)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = runtime.block_on(register.apply(RegisterOp::Read));
+    let outcome = block_on(async { Ok(register.apply(RegisterOp::Read).await) })?;
     let (revision, bytes) = match outcome {
         RegisterOutcome::Value(revision, bytes) => (revision, bytes),
         RegisterOutcome::Unavailable(what) => {

@@ -20,7 +20,8 @@ use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::record_json;
-use super::retention::{PullCursor, now};
+use super::retention::PullCursor;
+use crate::host::wall;
 
 /// Prints records by version.
 #[derive(Args, Debug)]
@@ -106,7 +107,7 @@ impl PullArgs {
 
 fn parse_time_or_age_us(text: &str) -> Result<i64, String> {
     match units::parse_duration_ms(text) {
-        Ok(age_ms) => Ok(now().0.saturating_sub(age_ms.saturating_mul(1000)) as i64),
+        Ok(age_ms) => Ok(wall().0.saturating_sub(age_ms.saturating_mul(1000)) as i64),
         Err(_) => {
             parse_time_us(text).map_err(|expected| format!("{expected}, or an age such as 1h"))
         }

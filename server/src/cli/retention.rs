@@ -17,6 +17,7 @@ use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::text::duration_ms;
+use crate::host::wall;
 
 /// What to do with cursors.
 #[derive(Subcommand, Debug)]
@@ -207,7 +208,7 @@ fn cursor_json(name: &str, cursor: &Cursor, overdue_ms: Option<u64>) -> Value {
 async fn list(client: &Client, output: Output) -> Result<()> {
     let all = client.list_retention().await?;
     let names = client.list_streams().await?;
-    let now = now();
+    let now = wall();
     for (stream, retention) in all {
         // A deleted stream keeps its floor in the ledger.
         let Some((name, _)) = names.iter().find(|(_, id)| *id == stream) else { continue };
@@ -300,7 +301,7 @@ impl PlaceArgs {
         Ok(match (self.time_us, self.ago, self.offset, self.bytes) {
             (Some(time), ..) => Place::Time(WallTime(time)),
             (_, Some(ago_ms), ..) => {
-                Place::Time(WallTime(now().0.saturating_sub(ago_ms.saturating_mul(1000))))
+                Place::Time(WallTime(wall().0.saturating_sub(ago_ms.saturating_mul(1000))))
             }
             (_, _, Some(offset), _) => Place::Offset(Offset(offset)),
             (_, _, _, Some(bytes)) => Place::Bytes(bytes),
@@ -396,10 +397,4 @@ impl PullCursor {
         self.position = through;
         Ok(())
     }
-}
-
-pub(super) fn now() -> WallTime {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let us = since.unwrap_or_default().as_micros();
-    WallTime(u64::try_from(us).unwrap_or(u64::MAX))
 }

@@ -23,6 +23,7 @@ use common::transport::tls::make_development_cluster;
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::{Output, complain};
 use crate::cli::serve::stop_signal;
@@ -141,8 +142,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
     let directory = directory.canonicalize()?;
     let definition = make(args, &directory)?;
     let args = &args.with_addresses(definition.nodes.len())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    block_on(async {
         let (lines, mut serving) = mpsc::unbounded_channel();
         let mut running: Vec<Running> = Vec::new();
         let started = definition.nodes.iter().enumerate().try_for_each(|(index, node)| {
