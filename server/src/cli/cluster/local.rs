@@ -39,7 +39,7 @@ const JOINERS: u64 = 2;
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Makes a cluster on this machine and runs its nodes.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(after_help = "Examples:\n  \
     millrace cluster start-local --nodes 3 --dir ./local\n  \
     millrace cluster start-local --register postgres://millrace@127.0.0.1/log\n\n\
@@ -172,17 +172,10 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
 pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<String>> {
     let args = StartLocalArgs {
         nodes: spec.nodes,
-        dir: None,
         replication: Some(spec.replication),
         log_servers: Some(spec.log_servers),
-        port: None,
         register: spec.register,
-        knobs: Vec::new(),
-        kafka: false,
-        http: None,
-        http_addresses: Vec::new(),
-        api: None,
-        api_addresses: Vec::new(),
+        ..StartLocalArgs::default()
     };
     Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
 }
@@ -334,10 +327,7 @@ fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition> {
 
 fn definition_text(args: &StartLocalArgs, directory: &Path) -> Result<String> {
     let count = args.nodes;
-    let list = |ids: std::ops::RangeInclusive<u64>| {
-        let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
-        format!("[{}]", ids.join(", "))
-    };
+    let list = |ids: std::ops::RangeInclusive<u64>| format!("{:?}", Vec::from_iter(ids));
     let register = match &args.register {
         Some(url) => url.reveal().to_owned(),
         None => format!("file://{}", encode(&directory.join("register"))),

@@ -64,18 +64,17 @@ pub(crate) fn run(args: &QuickstartArgs, output: Output) -> Result<Exit> {
         ));
         return Ok(Exit::Refused);
     }
-    let temporary = match &args.dir {
-        Some(_) => None,
-        None => Some(tempfile::Builder::new().prefix("millrace-quickstart-").tempdir()?),
-    };
-    let directory = match (&args.dir, &temporary) {
-        (Some(directory), _) => directory.clone(),
-        (None, Some(temporary)) => temporary.path().to_owned(),
-        (None, None) => unreachable!("one of the two is there"),
+    let temporary;
+    let directory = match &args.dir {
+        Some(directory) => directory.as_path(),
+        None => {
+            temporary = tempfile::Builder::new().prefix("millrace-quickstart-").tempdir()?;
+            temporary.path()
+        }
     };
     block_on(async {
-        let mut node = ChildNode::start(&directory)?;
-        let connect = ConnectArgs::local(&directory);
+        let mut node = ChildNode::start(directory)?;
+        let connect = ConnectArgs::local(directory);
         output.say(&format!(
             "step 1: ingesting {} transactions, killing the node (SIGKILL) halfway",
             capture.transactions.len()
