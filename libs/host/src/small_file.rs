@@ -71,3 +71,8 @@ pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
 }
+
+/// Appends the line with the crc32c of the other lines.
+pub(crate) fn with_checksum(lines: &str) -> String {
+    format!("{lines}checksum {:08x}\n", crc32c::crc32c(lines.as_bytes()))
+}

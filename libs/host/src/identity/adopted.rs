@@ -62,7 +62,7 @@ impl Adopted {
 
     fn text(self) -> String {
         let fields = format!("millrace {FORMAT}\nnode {}\nlog {:016x}\n", self.node.0, self.log.0);
-        format!("{fields}checksum {:08x}\n", crc32c::crc32c(fields.as_bytes()))
+        small_file::with_checksum(&fields)
     }
 }
 

@@ -243,8 +243,7 @@ impl Identity {
     }
 
     fn text(&self) -> String {
-        let fields = self.fields();
-        format!("{fields}checksum {:08x}\n", crc32c::crc32c(fields.as_bytes()))
+        small_file::with_checksum(&self.fields())
     }
 
     fn write(&self, directory: &Path) -> Result<()> {

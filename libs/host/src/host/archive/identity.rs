@@ -87,6 +87,6 @@ impl IdFile {
             "millrace {FORMAT}\nlocation {:08x}\narchive {:016x}\n",
             self.location, archive.0
         );
-        format!("{fields}checksum {:08x}\n", crc32c::crc32c(fields.as_bytes()))
+        small_file::with_checksum(&fields)
     }
 }
