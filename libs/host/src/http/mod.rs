@@ -26,12 +26,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
-use serde_json::{Value, json};
+use serde_json::json;
 use status::Status;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -67,7 +66,7 @@ pub(crate) fn start(
 ) -> Result<(Listener, mpsc::Receiver<StatusRequest>)> {
     let (requests, asked) = mpsc::channel(REQUESTS_MAX);
     let node = Arc::new(Desk { requests, metrics: Mutex::new(Metrics::default()) });
-    let routes = Access::protect(access, router(node).merge(page));
+    let routes = Access::protect(access, router(&node).merge(page));
     let acceptor = acceptor(routes, tls, revocation);
     Ok((Listener::start("http", listen, acceptor, Box::pin(async {}))?, asked))
 }
@@ -105,24 +104,22 @@ impl IntoResponse for Refused {
     }
 }
 
-fn router(desk: Arc<Desk>) -> Router {
+/// Each route renders the node's status. They share one handler type, which axum compiles once.
+fn router(desk: &Arc<Desk>) -> Router {
+    let route = |render: fn(&Desk, &Status) -> Response| {
+        let desk = Arc::clone(desk);
+        get(move || async move { desk.status().await.map(|status| render(&desk, &status)) })
+    };
     Router::new()
-        .route("/livez", get(livez))
-        .route("/readyz", get(readyz))
-        .route("/status", get(status))
-        .route("/metrics", get(scrape))
-        .with_state(desk)
+        .route("/livez", route(|_, _| "ok\n".into_response()))
+        .route("/readyz", route(|_, status| readiness(status)))
+        .route("/status", route(|_, status| Json(status.to_json()).into_response()))
+        .route("/metrics", route(scrape))
 }
 
-async fn livez(State(desk): State<Arc<Desk>>) -> Result<&'static str, Refused> {
-    desk.status().await?;
-    Ok("ok\n")
-}
-
-async fn readyz(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
-    let status = desk.status().await?;
+fn readiness(status: &Status) -> Response {
     if status.ready {
-        return Ok("ok\n".into_response());
+        return "ok\n".into_response();
     }
     let recovery = status.recovery.as_ref();
     let why = json!({
@@ -131,18 +128,12 @@ async fn readyz(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
         "phase": recovery.map(|recovery| &recovery.phase),
         "waiting_for": recovery.map(|recovery| &recovery.waiting_for),
     });
-    Ok((StatusCode::SERVICE_UNAVAILABLE, Json(why)).into_response())
+    (StatusCode::SERVICE_UNAVAILABLE, Json(why)).into_response()
 }
 
-async fn status(State(desk): State<Arc<Desk>>) -> Result<Json<Value>, Refused> {
-    Ok(Json(desk.status().await?.to_json()))
-}
-
-async fn scrape(State(desk): State<Arc<Desk>>) -> Result<Response, Refused> {
-    let status = desk.status().await?;
-    let mut metrics = desk.metrics.lock().unwrap_or_else(PoisonError::into_inner);
-    let text = metrics.render(&status);
-    Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response())
+fn scrape(desk: &Desk, status: &Status) -> Response {
+    let text = desk.metrics.lock().unwrap_or_else(PoisonError::into_inner).render(status);
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
 pub async fn accept(listener: TcpListener, router: Router) {

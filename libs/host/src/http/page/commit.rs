@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
-use axum::{Extension, Json};
 use client::PullFrom;
 use client::async_client::Client;
 use common::Version;
@@ -14,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::records::render;
-use super::{Failure, Page};
+use super::{Call, Failure};
 use crate::access::Grants;
 
 /// Of a response, and of one stream in a transaction. `total` counts the others too.
@@ -22,20 +19,17 @@ const RECORDS_MAX: usize = 200;
 const RUN_RECORDS_MAX: usize = 20;
 
 #[derive(Deserialize)]
-pub(super) struct Selection {
+struct Selection {
     version: u64,
     /// Of a transaction in the version. Default: all.
     index: Option<u16>,
 }
 
 /// `GET /api/commit`.
-pub(super) async fn show(
-    State(page): State<Arc<Page>>,
-    grants: Option<Extension<Arc<Grants>>>,
-    query: Result<Query<Selection>, QueryRejection>,
-) -> Result<Json<Value>, Failure> {
-    let (Query(selection), streams_max) = (query?, page.cluster.knobs().pull_streams_max as usize);
-    Ok(Json(page.read(|client| read(client, selection, grants.map(|of| of.0), streams_max)).await?))
+pub(super) async fn show(call: Call) -> Result<Value, Failure> {
+    let selection = call.query()?;
+    let streams_max = call.page.cluster.knobs().pull_streams_max as usize;
+    call.page.read(|client| read(client, selection, call.grants, streams_max)).await
 }
 
 async fn read(

@@ -19,19 +19,22 @@ mod streams;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::extract::State;
-use axum::extract::rejection::QueryRejection;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::extract::{Query, Request};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use client::async_client::Client;
 use common::Code;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use status::Health;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::exposure::Exposure;
+use crate::access::Grants;
 use crate::health::{Overview, Sample};
 use crate::own_client::OwnClient;
 
@@ -61,6 +64,16 @@ pub(crate) struct Page {
     exposure: Exposure,
 }
 
+/// A request to a JSON route.
+struct Call {
+    page: Arc<Page>,
+    uri: Uri,
+    /// `None` without a policy.
+    grants: Option<Arc<Grants>>,
+}
+
+type Reply = BoxFuture<'static, Result<Value, Failure>>;
+
 impl Page {
     pub(crate) fn new(
         snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
@@ -75,9 +88,9 @@ impl Page {
             get(move || std::future::ready(([(header::CONTENT_TYPE, kind)], text)))
         };
         let contents = Router::new()
-            .route("/api/records", get(records::list))
-            .route("/api/rows", get(rows::list))
-            .route("/api/commit", get(commit::show))
+            .route("/api/records", self.json(|call| records::list(call).boxed()))
+            .route("/api/rows", self.json(|call| rows::list(call).boxed()))
+            .route("/api/commit", self.json(|call| commit::show(call).boxed()))
             .route_layer(axum::middleware::map_request_with_state(
                 Arc::clone(self),
                 exposure::admit,
@@ -87,12 +100,20 @@ impl Page {
             .route("/page.css", file("text/css; charset=utf-8", include_str!("page.css")))
             .route("/page.js", file("text/javascript; charset=utf-8", include_str!("page.js")))
             .route("/page.svg", file("image/svg+xml", include_str!("page.svg")))
-            .route("/api/overview", get(overview))
-            .route("/api/streams", get(streams::list))
-            .route("/api/consumers", get(streams::consumers))
+            .route("/api/overview", self.json(|call| overview(call).boxed()))
+            .route("/api/streams", self.json(|call| streams::list(call).boxed()))
+            .route("/api/consumers", self.json(|call| streams::consumers(call).boxed()))
             .merge(contents)
             .layer(axum::middleware::map_response(add_security_headers))
-            .with_state(Arc::clone(self))
+    }
+
+    /// The routes share one handler type, because axum compiles its layers again for each.
+    fn json(self: &Arc<Self>, handle: fn(Call) -> Reply) -> MethodRouter {
+        let page = Arc::clone(self);
+        get(move |request: Request| {
+            let grants = request.extensions().get::<Arc<Grants>>().cloned();
+            handle(Call { page, uri: request.uri().clone(), grants }).map(|reply| reply.map(Json))
+        })
     }
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, Failure> {
@@ -117,8 +138,15 @@ impl Page {
     }
 }
 
-async fn overview(State(page): State<Arc<Page>>) -> Result<Json<Value>, Failure> {
-    let snapshot = page.snapshot()?;
+impl Call {
+    fn query<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let query = Query::try_from_uri(&self.uri);
+        Ok(query.map_err(|rejection| Failure::of(Code::Malformed, rejection.body_text()))?.0)
+    }
+}
+
+async fn overview(call: Call) -> Result<Value, Failure> {
+    let snapshot = call.page.snapshot()?;
     let Snapshot { taken, cluster, health, samples } = snapshot.as_ref();
     let mut recoveries = Vec::new();
     for node in cluster.live() {
@@ -139,7 +167,7 @@ async fn overview(State(page): State<Arc<Page>>) -> Result<Json<Value>, Failure>
     recoveries.sort_by_key(|entry| std::cmp::Reverse(entry["epoch"].as_u64()));
     recoveries.truncate(RECOVERIES_MAX);
     let own = &cluster.own;
-    Ok(Json(json!({
+    Ok(json!({
         "age_ms": taken.elapsed().as_millis() as u64,
         "version": env!("CARGO_PKG_VERSION"),
         "cluster": own.cluster.as_ref().map(|cluster| &cluster.name),
@@ -150,7 +178,7 @@ async fn overview(State(page): State<Arc<Page>>) -> Result<Json<Value>, Failure>
         "health": health,
         "recoveries": recoveries,
         "samples": samples,
-    })))
+    }))
 }
 
 async fn add_security_headers(mut response: Response) -> Response {
@@ -192,12 +220,6 @@ impl Failure {
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         Self::of(error.code(), error.to_string())
-    }
-}
-
-impl From<QueryRejection> for Failure {
-    fn from(rejection: QueryRejection) -> Self {
-        Self::of(Code::Malformed, rejection.body_text())
     }
 }
 

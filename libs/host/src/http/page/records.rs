@@ -1,11 +1,7 @@
 //! The records of a stream: the latest, or those from an offset, a version or a time on.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use cli_support::escape;
 use client::async_client::Client;
 use client::{PullFrom, RecordRun};
@@ -16,7 +12,7 @@ use common::{Code, Offset, StreamId, Version, WallTime};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Failure, Page};
+use super::{Call, Failure};
 
 const RECORDS_MAX: usize = 20;
 /// Of a key, a value, or a header's name or value; the rest is cut off.
@@ -26,7 +22,7 @@ const HEADERS_MAX: usize = 8;
 pub(super) const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Deserialize)]
-pub(super) struct Selection {
+struct Selection {
     stream: String,
     offset: Option<u64>,
     version: Option<u64>,
@@ -34,12 +30,9 @@ pub(super) struct Selection {
 }
 
 /// `GET /api/records`.
-pub(super) async fn list(
-    State(page): State<Arc<Page>>,
-    query: Result<Query<Selection>, QueryRejection>,
-) -> Result<Json<Value>, Failure> {
-    let Query(selection) = query?;
-    Ok(Json(page.read(|client| read(client, selection)).await?))
+pub(super) async fn list(call: Call) -> Result<Value, Failure> {
+    let selection = call.query()?;
+    call.page.read(|client| read(client, selection)).await
 }
 
 /// By name only, and no internal streams: they hold the data of other streams and of Kafka groups.

@@ -1,10 +1,5 @@
 //! The rows of a table, from a node that serves it.
 
-use std::sync::Arc;
-
-use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use client::async_client::Client;
 use common::Code;
@@ -14,12 +9,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::records::{READ_BYTES_MAX, find, text};
-use super::{Failure, Page};
+use super::{Call, Failure};
 
 const ROWS_MAX: u64 = 20;
 
 #[derive(Deserialize)]
-pub(super) struct Selection {
+struct Selection {
     stream: String,
     /// The lowest key.
     #[serde(default)]
@@ -29,12 +24,9 @@ pub(super) struct Selection {
 }
 
 /// `GET /api/rows`.
-pub(super) async fn list(
-    State(page): State<Arc<Page>>,
-    query: Result<Query<Selection>, QueryRejection>,
-) -> Result<Json<Value>, Failure> {
-    let Query(selection) = query?;
-    Ok(Json(page.read(|client| read(client, selection)).await?))
+pub(super) async fn list(call: Call) -> Result<Value, Failure> {
+    let selection = call.query()?;
+    call.page.read(|client| read(client, selection)).await
 }
 
 async fn read(

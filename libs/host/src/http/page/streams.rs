@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
-use axum::{Extension, Json};
 use cli_support::escape;
 use client::PullFrom;
 use client::async_client::Client;
@@ -16,7 +13,7 @@ use common::{Filter, StreamId, Version};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Failure, Page};
+use super::{Call, Failure};
 use crate::access::Grants;
 use crate::health::Overview;
 
@@ -26,7 +23,7 @@ const ROWS_MAX: usize = 100;
 const LAG_READS_MAX: usize = 4;
 
 #[derive(Deserialize)]
-pub(super) struct Parameters {
+struct Parameters {
     /// Of the names of streams and groups.
     #[serde(default)]
     prefix: String,
@@ -40,8 +37,9 @@ struct Selection {
 }
 
 impl Selection {
-    fn new(parameters: Parameters, grants: Option<Extension<Arc<Grants>>>) -> Self {
-        Self { prefix: parameters.prefix, grants: grants.map(|grants| grants.0) }
+    fn new(call: &Call) -> Result<Self, Failure> {
+        let Parameters { prefix } = call.query()?;
+        Ok(Self { prefix, grants: call.grants.clone() })
     }
 
     fn has_stream(&self, name: &str) -> bool {
@@ -55,26 +53,18 @@ impl Selection {
 }
 
 /// `GET /api/streams`.
-pub(super) async fn list(
-    State(page): State<Arc<Page>>,
-    grants: Option<Extension<Arc<Grants>>>,
-    query: Result<Query<Parameters>, QueryRejection>,
-) -> Result<Json<Value>, Failure> {
-    let selection = Selection::new(query?.0, grants);
-    Ok(Json(page.read(|client| read_streams(client, selection)).await?))
+pub(super) async fn list(call: Call) -> Result<Value, Failure> {
+    let selection = Selection::new(&call)?;
+    call.page.read(|client| read_streams(client, selection)).await
 }
 
 /// `GET /api/consumers`.
-pub(super) async fn consumers(
-    State(page): State<Arc<Page>>,
-    grants: Option<Extension<Arc<Grants>>>,
-    query: Result<Query<Parameters>, QueryRejection>,
-) -> Result<Json<Value>, Failure> {
-    let selection = Selection::new(query?.0, grants);
-    let groups = groups(&page.snapshot()?.cluster, &selection);
-    let mut consumers = page.read(|client| read_cursors(client, selection)).await?;
+pub(super) async fn consumers(call: Call) -> Result<Value, Failure> {
+    let selection = Selection::new(&call)?;
+    let groups = groups(&call.page.snapshot()?.cluster, &selection);
+    let mut consumers = call.page.read(|client| read_cursors(client, selection)).await?;
     consumers["groups"] = groups;
-    Ok(Json(consumers))
+    Ok(consumers)
 }
 
 async fn read_streams(client: Client, selection: Selection) -> Result<Value, Failure> {
