@@ -348,8 +348,9 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     let mut rejoins = 0;
     let halt = loop {
         let ended = runtime()?.block_on(async {
-            let mut shell = Shell::open(&config)?;
-            let halt = serve(&mut shell, &config, stop.as_mut(), output).await?;
+            let mut boxed = Shell::open_boxed(&config)?;
+            let shell: &mut Shell = (*boxed).borrow_mut();
+            let halt = serve(shell, &config, stop.as_mut(), output).await?;
             let restarts = halt.reason == "identity_clash"
                 && rejoins < REJOINS_MAX
                 && !is_stopping.get()

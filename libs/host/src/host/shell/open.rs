@@ -1,5 +1,6 @@
 //! Opens everything that a node needs before it runs.
 
+use std::borrow::BorrowMut;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
@@ -93,6 +94,13 @@ impl Shell {
         config.kafka.clone().map(|options| shell.bind_gateway(options, config)).transpose()?;
         config.api.map(|options| shell.start_api(options)).transpose()?;
         Ok(shell)
+    }
+
+    /// Like [`Self::open`], for other crates. One that owns a `Shell` compiles the destructors of all roles
+    /// again; those of a trait object are compiled here.
+    #[inline(never)]
+    pub fn open_boxed(config: &Config) -> Result<Box<dyn BorrowMut<Self>>> {
+        Ok(Box::new(Self::open(config)?))
     }
 
     pub(crate) fn bind_gateway(
