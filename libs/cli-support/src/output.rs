@@ -61,8 +61,12 @@ impl Output {
     /// # Errors
     /// When stdout can't be written, for example since its reader has gone.
     pub fn print(self, json: &Value, text: impl FnOnce() -> String) -> Result<()> {
-        let line = if self.is_json() { json.to_string() } else { text() };
-        let line = if self.is_json() { escape::json(&line) } else { escape::lines(&line) };
+        self.write_line(&if self.is_json() { json.to_string() } else { text() })
+    }
+
+    /// Not generic, so that it is compiled once for all commands.
+    fn write_line(self, line: &str) -> Result<()> {
+        let line = if self.is_json() { escape::json(line) } else { escape::lines(line) };
         let mut out = io::stdout().lock();
         out.write_all(line.as_bytes())?;
         out.write_all(b"\n")?;
