@@ -356,7 +356,7 @@ fn is_address(text: &str) -> bool {
 }
 
 fn has_twins(nodes: &[NodeId]) -> bool {
-    nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len()
+    nodes.iter().enumerate().any(|(index, node)| nodes[..index].contains(node))
 }
 
 #[cfg(test)]

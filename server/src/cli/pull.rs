@@ -139,11 +139,11 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
             _ if let Some(start) = by_offset => {
                 let found = start.locate(&client, &streams, until, shortage.is_none()).await?;
                 (first_offset, until) = (found.offset, found.until);
-                (None, BTreeMap::from([(found.after, streams)]))
+                (None, vec![(found.after, streams)])
             }
             (Some(name), _, &[stream]) => {
                 let (cursor, through) = PullCursor::find(&client, stream, name).await?;
-                (Some(cursor), BTreeMap::from([(through, streams)]))
+                (Some(cursor), vec![(through, streams)])
             }
             (Some(_), ..) => {
                 let what = format!("--cursor takes one stream, not {}", streams.len());
@@ -157,17 +157,17 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 if shortage.is_none() && streams.len() == 1 {
                     client.handle().check_not_replaced(streams.clone(), Version(from)).await?;
                 }
-                (None, BTreeMap::from([(Version(from), streams)]))
+                (None, vec![(Version(from), streams)])
             }
             (None, None, _) => {
                 let states = describe(&client, &streams, shortage.is_none()).await?;
                 warn_of_trims(args, &names, &states);
-                (None, by_trim_position(&states))
+                (None, Vec::from_iter(by_trim_position(&states)))
             }
         };
         let mut printer = Printer { args, output, client, names, cursor, first_offset, printed: 0 };
         // A pull has one start for all its streams, so it is reopened wherever more streams begin.
-        let ends = starts.keys().skip(1).copied().chain([until]);
+        let ends = starts.iter().skip(1).map(|(from, _)| *from).chain([until]);
         let mut begun = Vec::new();
         for ((from, streams), end) in starts.iter().zip(ends) {
             begun.extend_from_slice(streams);
