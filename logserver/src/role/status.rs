@@ -121,7 +121,7 @@ impl LogServer {
                 damaged.detail
             ));
         }
-        waits.extend(self.copying.follower().map(Follower::waits));
+        waits.extend(self.copying.follower().or(self.copying.suffix_check()).map(Follower::waits));
         waits.extend(self.copying.copier().map(|copier| copier.follower.waits()));
         if self.log.state() == LogState::Full {
             waits.push("new commits wait for a trim, or for more room on the disk".to_owned());

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! # Invariants
-//! - I11: a server requests and serves only blocks of versions that it knows to be committed.
+//! - I11: a server requests and serves only blocks that it knows to be committed. During a suffix check it
+//!   cannot know, and relies on the requester.
 //! - A fetched body is accepted only if it matches the index: stream, version, offsets, length and checksum.
 //! - A corrupt block is forgotten once it is trimmed, because it will never be read again.
 //!
@@ -600,11 +601,9 @@ impl LogServer {
         }
         let FetchBlock { number, stream, version } = fetch;
         // I11: a recovery may still drop versions above the served limit, on either server.
-        // A suffix check ends at or below a published recovery version.
-        let is_committed = version <= self.log.served_limit()
-            || self.copying.suffix_check().is_some_and(|check| version <= check.needed_through);
+        let may_serve = version <= self.log.served_limit() || self.copying.suffix_check().is_some();
         let mut block = match self.log.store().block(stream, version) {
-            Ok(block) => block.filter(|_| is_committed),
+            Ok(block) => block.filter(|_| may_serve),
             Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),
         };
         if cx.has_bug(InjectedBug::MendUncompared) {

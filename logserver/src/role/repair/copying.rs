@@ -98,7 +98,7 @@ impl Copying {
         self.task.reader_mut()
     }
 
-    pub(super) const fn suffix_check(&self) -> Option<&Follower> {
+    pub(in crate::role) const fn suffix_check(&self) -> Option<&Follower> {
         if let Task::SuffixCheck(reader) = &self.task { Some(reader) } else { None }
     }
 

@@ -25,8 +25,8 @@ impl Copying {
     ) -> bool {
         let plan = &catch_up.plan;
         let through = last_copied(log, catch_up);
-        let running = self.suffix_check().filter(|reader| reader.epoch == plan.epoch);
-        if running.map_or(certain, |reader| reader.at) >= through {
+        let running = self.suffix_check().filter(|reader| reader.epoch >= plan.epoch);
+        if through <= certain || running.is_some_and(is_complete) {
             self.stop_if(|task| matches!(task, Task::SuffixCheck(_)));
             return true;
         }
@@ -51,7 +51,7 @@ impl Copying {
         let reader = self.reader_mut().expect("the check is running");
         let Some(round) = reader.take_answer(cx, from, epoch, copied) else { return };
         let not_before = reader.skip(&round.answers);
-        if reader.at >= reader.needed_through {
+        if is_complete(reader) {
             return cx.disarm(LogTimer::Copies.key());
         }
         let soon = cx.now.plus(Duration::from_millis(cx.knobs.copy_ms));
@@ -59,12 +59,16 @@ impl Copying {
     }
 }
 
-/// The last version with a block that may be both committed and copied after this server's last generation.
+/// The sources end earlier if a recovery has discarded the rest.
+fn is_complete(reader: &Follower) -> bool {
+    reader.at >= reader.needed_through || reader.is_near
+}
+
+/// The last version with a block, if this server may have copied any since its last generation.
 fn last_copied(log: &Log, catch_up: &CatchUp) -> Version {
     if log.epoch() <= catch_up.present_in {
         return Version::ZERO;
     }
-    let limit = catch_up.plan.recovery_version.min(log.last());
-    let ends = log.index().streams().filter_map(|(_, stream)| stream.last_through(limit));
-    ends.map(|(version, _)| version.min(limit)).max().unwrap_or_default()
+    let ends = log.index().streams().filter_map(|(_, stream)| stream.last_through(log.last()));
+    ends.map(|(version, _)| version.min(log.last())).max().unwrap_or_default()
 }

@@ -50,6 +50,14 @@ fn catch_up_with_40(rig: &mut Rig, through: u64) {
     rig.settle();
 }
 
+/// Epoch 5's source ends at 45, as the suffix check finds.
+fn catch_up_without_55(rig: &mut Rig) {
+    catch_up(rig, 5, 20);
+    let copy = asked(rig).pop().expect("the dry run begins");
+    rig.send(whole(), 5, copied(&copy, 45, &[]));
+    catch_up(rig, 5, 20);
+}
+
 pub(super) fn asked(rig: &mut Rig) -> Vec<Copy> {
     rig.take_sent(|message| match message {
         Message::SizedCopy(sized) => Some(sized.copy),
@@ -262,7 +270,7 @@ fn a_return_to_an_epoch_that_is_over_goes_no_further() {
     rig.send(leader(), 5, overtaking);
     rig.settle();
     assert!(rig.take_sent(recruited).is_empty(), "I8: epoch 5 has locked it");
-    catch_up(&mut rig, 5, 20);
+    catch_up_without_55(&mut rig);
     assert_eq!(rig.server.status().last, Version(40), "55 is nobody's");
 }
 
@@ -307,7 +315,7 @@ fn what_was_copied_for_an_epoch_that_came_to_nothing_is_cut_off() {
     rig.settle();
     rig.sent.clear();
     // The next leader has chosen a lower recovery version: 55 is nobody's.
-    catch_up(&mut rig, 5, 20);
+    catch_up_without_55(&mut rig);
     assert_eq!(asked(&mut rig)[0].after, Version(40));
     assert_eq!(rig.server.status().last, Version(40));
 }
