@@ -197,6 +197,7 @@ pub struct LoadArgs {
     target: TargetArgs,
     /// Concurrent clients, comma-separated; one run per value.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
+    #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     clients: Vec<usize>,
     /// Connections shared by the clients; at most one per client.
     #[arg(long, default_value_t = 4)]

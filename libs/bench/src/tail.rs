@@ -98,9 +98,11 @@ async fn measure(target: &Target, client: &Client, pull: Pull, run: &Run) -> Res
             issued += 1;
             board.borrow().check_rate()?;
         }
+        board.borrow_mut().take_failure()?;
         bar.set_position(issued);
     }
     let consumed = tokio::time::timeout(PATIENCE, consumer).await;
+    board.borrow_mut().take_failure()?;
     consumed.context("the consumer timed out before receiving every record")???;
     let costs = sampler.await??;
     while board.borrow().unacknowledged() > 0 {

@@ -21,6 +21,12 @@ fn reports_show_no_json_and_no_names_from_the_source() {
 }
 
 #[test]
+fn a_benchmark_without_clients_is_a_usage_error() {
+    let refused = super::shell::bash("millrace bench append --clients 1,0").with_code(2);
+    assert!(refused.stderr.contains("--clients"), "{}", refused.stderr);
+}
+
+#[test]
 fn sizes_and_times_have_units() {
     let stage = Stage::with_streams(&["a"]);
     let text = stage.bash("millrace stream retain a --bytes 10GB --age 36h").with_code(0).stdout;
