@@ -50,7 +50,11 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
             "log_servers": seats,
             "warnings": warnings,
         });
-        output.print(&line, || format!("{node}: {} is decided", change.word()))?;
+        output.print(&line, || {
+            let outcome =
+                if seats.is_empty() { "" } else { ", and no stream needs its log any more" };
+            format!("{node}: {} is decided{outcome}", change.word())
+        })?;
         Ok(Exit::Done)
     })
 }
