@@ -182,7 +182,12 @@ impl Session {
                     && operation.damage_count < DAMAGED_REPLIES_MAX =>
             {
                 operation.damage_count += 1;
-                return self.retry_operation(cx, key);
+                let wait = operation.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
+                // A timeout would hide the damage.
+                if cx.now.plus(2 * wait) >= operation.deadline {
+                    return self.finish_operation(key, Err(refusal.into()));
+                }
+                return self.alarms.set(Item::Operation(key), cx.now.plus(wait));
             }
             (Work::Trim(work), Reply::Message(Message::Trimmed(trimmed))) => {
                 let (through, first_offset) = (trimmed.through, trimmed.first_offset);
