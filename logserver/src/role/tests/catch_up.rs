@@ -571,6 +571,10 @@ fn copies_made_during_a_recovery_do_not_prove_that_its_epoch_was_published() {
     rig.settle();
     assert_eq!(rig.server.status().last, Version(70));
     asked(&mut rig);
+    catch_up_in_recovery(&mut rig, 7, &[whole()]);
+    let check = asked(&mut rig).pop().expect("the suffix is checked");
+    assert_eq!((check.through, rig.server.status().last), (Version(70), Version(70)));
+    rig.send(whole(), 7, copied(&check, 70, &[(70, 3)]));
     for _ in 0..2 {
         catch_up_in_recovery(&mut rig, 7, &[whole()]);
     }
