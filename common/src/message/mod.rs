@@ -28,7 +28,7 @@
 //! ```
 //!
 //! A message type is frozen once released, and a changed type gets a new number (see the golden-bytes tests
-//! in [`crate::wire`]). Bulk bytes are not part of the rkyv body. They follow it as a [`Payload`], so
+//! in [`crate::wire`]). Bulk bytes are not part of the rkyv body. They follow it as a `Payload`, so
 //! forwarding a message never copies them.
 
 mod append_batch;
