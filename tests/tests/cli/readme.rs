@@ -24,7 +24,7 @@ fn the_commands_work_when_pasted() {
         blocks(README).partition(|block| block.starts_with("millrace "));
     // `scripts/check-install` covers building and installing, and the second command runs this test.
     let expected = [
-        "cargo run -p millrace -- quickstart\n",
+        "cargo run --profile quick -p millrace -- quickstart\n",
         "bash scripts/test\n",
         "cargo install --locked --path server\n",
     ];
