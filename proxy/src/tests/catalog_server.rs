@@ -1,0 +1,94 @@
+//! A node's replica of the catalog, with scripted responses of a log server.
+
+use common::internal::Selector;
+use common::message::{Pull, Pulled, PulledBlock, PulledVersion, ReadCatalog};
+use common::{Code, Offset, Output};
+
+use super::*;
+use crate::internal::CatalogServer;
+
+/// The messages of one step.
+fn sent(now_ms: u64, step: impl FnOnce(&mut Cx<'_>)) -> Vec<Message> {
+    let (mut out, now) = (Vec::new(), Time(now_ms * 1_000_000));
+    step(&mut cx(&Knobs::default(), &mut Prng::new(1), now, proxy(0), &mut out));
+    let message =
+        |output| if let Output::Send { message, .. } = output { Some(message) } else { None };
+    out.into_iter().filter_map(message).collect()
+}
+
+fn last_pull(mut messages: Vec<Message>) -> Pull {
+    let Some(Message::Pull(pull)) = messages.pop() else { panic!("no pull") };
+    pull
+}
+
+/// Responds with the creation of the stream that has the version as its id and name.
+fn respond(server: &mut CatalogServer, pull: &Pull, version: u64, offset: u64) -> Vec<Message> {
+    let definition = StreamDefinition { name: version.to_string(), stream: StreamId(version) };
+    let (body, version) = (definition.to_record().to_block(), Version(version));
+    let pulled = Pulled {
+        request: pull.request,
+        after: pull.after,
+        through: version,
+        versions: vec![PulledVersion { version, commit_time: WallTime(1), block_count: 1 }],
+        blocks: vec![PulledBlock {
+            stream: StreamId::CATALOG,
+            base_offset: Offset(offset),
+            record_count: 1,
+            bytes: body.len() as u32,
+            checksum: crc32c::crc32c(&body),
+        }],
+        payload: body.into(),
+    };
+    sent(0, |cx| server.handle_message(cx, log_server(0), pulled.into()))
+}
+
+/// A replica at v2000, and its outstanding pull.
+fn loaded() -> (CatalogServer, Pull) {
+    let mut server = CatalogServer::new(Timer(0));
+    let first = last_pull(sent(0, |cx| server.follow(cx, &plan(1, &[""], 1, 1))));
+    let next = last_pull(respond(&mut server, &first, 2000, 0));
+    (server, next)
+}
+
+#[test]
+fn the_next_epochs_proxy_pulls_only_what_the_node_lacks() {
+    for (recovery_version, after) in [(3000, 2000), (1999, 0)] {
+        let next = EpochPlan {
+            epoch: EPOCH.plus(1),
+            recovery_version: Version(recovery_version),
+            first_version: Version(recovery_version + FENCE_JUMP_VERSIONS),
+            ..plan(1, &[""], 1, 1)
+        };
+        let mut proxy = loaded().0.new_proxy(&next, 0);
+        assert_eq!(last_pull(sent(0, |cx| proxy.start(cx))).after, Version(after));
+        assert_eq!(proxy.catalog.get().contains(StreamId(2000)), after > 0);
+    }
+}
+
+#[test]
+fn a_lookup_waits_for_its_version_but_not_for_ever() {
+    let (mut server, _) = loaded();
+    let mut ask = |version| {
+        let selectors = vec![Selector::Name("2500".into())];
+        let read = ReadCatalog { at_least: Version(version), selectors, ..ReadCatalog::default() };
+        sent(0, |cx| server.handle_message(cx, client(0), read.into()))
+    };
+    let pull = last_pull(ask(2500));
+    assert_eq!((pull.want, ask(9000)), (Version(2500), vec![]));
+    let [Message::CatalogExcerpt(excerpt), Message::Pull(next)] =
+        &respond(&mut server, &pull, 2500, 1)[..]
+    else {
+        panic!("no response")
+    };
+    assert_eq!(Vec::from_iter(excerpt.to_catalog().iter()), [("2500", StreamId(2500))]);
+    assert_eq!(next.want, Version(9000));
+    let last = sent(1000, |cx| server.handle_timer(cx)).pop();
+    assert!(matches!(last, Some(Message::Refused(of)) if of.refusal.code() == Code::Recovering));
+}
+
+#[test]
+fn a_replica_starts_over_when_a_restore_has_replaced_its_records() {
+    let (mut server, pull) = loaded();
+    assert_eq!(last_pull(respond(&mut server, &pull, 9000, 0)).after, Version::ZERO);
+    assert_eq!(server.counts(), (0, 0));
+}
