@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 10;
+pub const PROTOCOL: u16 = 9;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 10;
+pub const CLIENT_PROTOCOL: u16 = 7;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -40,9 +40,6 @@ pub const APPEND_BATCH_PROTOCOL: u16 = 6;
 pub const ROWS_PROTOCOL: u16 = 7;
 /// The first protocol in which replicas can copy a stream with evictions.
 pub const ARCHIVE_PROTOCOL: u16 = 9;
-/// The first version whose nodes serve lookups in the catalog.
-#[doc(hidden)]
-pub const CATALOG_PROTOCOL: u16 = 10;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -70,8 +67,6 @@ const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
 const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
 /// Message types from this number on belong to protocol 9.
 const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
-/// Message types from this number on belong to protocol 10.
-const PROTOCOL_10_FIRST_NUMBER: u16 = 170;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -101,7 +96,6 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
-        PROTOCOL_10_FIRST_NUMBER.. => 10,
         PROTOCOL_9_FIRST_NUMBER.. => 9,
         PROTOCOL_8_FIRST_NUMBER.. => 8,
         PROTOCOL_7_FIRST_NUMBER.. => 7,
@@ -531,48 +525,6 @@ mod tests {
             "0700000000000000deffffff0100000001011200000000000000"
         );
         check_frozen(141, rows.into(), frozen);
-    }
-
-    #[test]
-    fn the_bytes_of_catalog_lookups_are_frozen() {
-        use crate::message::catalog::*;
-        let (request, id) = (RequestId(1), StreamId(17));
-        let selectors = vec![
-            Selector::Name("a".into()),
-            Selector::Id(id),
-            Selector::Deleted(id),
-            Selector::Predecessors(id),
-            Selector::Prefix("b".into()),
-            Selector::DeletedPrefix("c".into()),
-            Selector::Tables,
-        ];
-        let read =
-            ReadCatalog { request, at_least: Version(2), selectors, creates: Some("d".into()) };
-        let frozen = "FROZEN1";
-        check_frozen(170, read.into(), frozen);
-        let stream = ExcerptStream {
-            id,
-            name: "a".into(),
-            alias: Some("b".into()),
-            kind: "table".into(),
-            compression: Some("zstd".into()),
-            deleted_at: Some(Version(3)),
-        };
-        let ends = vec![(id, crate::Offset(7))];
-        let excerpt = CatalogExcerpt {
-            request,
-            through: Version(9),
-            streams: vec![stream],
-            forks: vec![ExcerptFork {
-                restored: Version(4),
-                version: Version(5),
-                kafka_shift: 6,
-                ends,
-            }],
-            reserved: Some(Reservation { id: StreamId(18), key: "d".into() }),
-        };
-        let frozen = "FROZEN2";
-        check_frozen(171, excerpt.into(), frozen);
     }
 
     #[test]

@@ -1,31 +1,29 @@
-//! Runs the calls that look up, list and create streams.
+//! Follows the catalog stream, and runs the calls that list, resolve and create streams.
 //!
 //! ```text
-//!  call --> read version R --> ReadCatalog at a node, at least R ---.--> list, resolve
-//!                          `-> pull the whole catalog through R ----+--> create: commit one record at R
+//!  call --> read version R --> pull the catalog until through >= R --> list, resolve
+//!                                                                 `--> define: commit one record at R
 //!                         conflict, exists: another client took the name or id; retry with a new R
 //! ```
-//!
-//! The session builds its own replica only if a caller wants all of it, or if the nodes cannot serve a lookup:
-//! their release is too old, or the result too large. From then on it asks them only for the ids of new streams.
 
-mod follow;
 pub(super) mod state;
-mod watch;
 
-use common::catalog::{Catalog, Kind, check_name};
-use common::internal::{LOOKUP_STREAMS_MAX, Selector};
-use common::message::CatalogExcerpt;
+use common::catalog::{Catalog, Entry, Kind, check_name};
 use common::retention::{Change, Policy};
-use common::{Code, Cx, Refusal, StreamId, Version};
+use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
 
-use self::state::{CatalogWork, Extent, Want};
-use super::ids::{CallId, Key};
+use self::state::{CatalogWork, Want};
+use super::ids::{CallId, Item, Key, PullerId};
 use super::operation::state::{Operation, Work};
+use super::pull::start_check::StartCheck;
+use super::pull::state::{PullFrom, Waiter};
 use super::request::state::Ask;
-use super::results::Response;
+use super::results::{Pulled, Response};
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
+
+/// The most attempts to create a stream. Each conflict means that another client's change has committed.
+const DEFINE_ATTEMPTS_MAX: u32 = 32;
 
 impl Session {
     /// Like [`Session::create_stream`], for any kind.
@@ -36,97 +34,81 @@ impl Session {
         self.submit_catalog(cx, call, Want::Create(name.to_owned(), kind));
     }
 
-    pub(crate) fn look_up(&mut self, cx: &mut Cx<'_>, call: CallId, selectors: Vec<Selector>) {
-        self.submit_catalog(cx, call, Want::Lookup(selectors));
-    }
-
-    /// Brings [`Session::known_catalog`] up to date.
-    pub(crate) fn replicate_catalog(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.submit_catalog(cx, call, Want::Replicate);
-    }
-
-    /// The session's own replica, which is empty until a call has needed it.
-    #[doc(hidden)]
-    pub const fn known_catalog(&self) -> &Catalog {
-        &self.catalog.replica.catalog
-    }
-
     pub(super) fn submit_catalog(&mut self, cx: &mut Cx<'_>, call: CallId, want: Want) {
-        let work = CatalogWork {
-            needs_replica: matches!(want, Want::Replicate),
-            want,
-            read_version: None,
-            excerpt: None,
-            creating: StreamId::ZERO,
-        };
+        let work = CatalogWork { want, read_version: None, defining: StreamId::ZERO, attempts: 0 };
         self.submit(cx, call, Task::Operation(Work::Catalog(work)));
     }
 
-    pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) {
-        let has_replica = self.catalog.extent == Extent::Whole;
-        let work = self.catalog_work(key);
-        let Some(read_version) = work.read_version else {
-            work.excerpt = None;
-            return self.ask_for_operation(cx, key, Ask::ReadVersion);
-        };
-        if work.excerpt.is_none() {
-            if !work.needs_replica && (!has_replica || matches!(work.want, Want::Create(..))) {
-                let lookup = work.want.lookup(read_version);
-                if lookup.selectors.len() <= LOOKUP_STREAMS_MAX {
-                    return self.ask_for_operation(cx, key, Ask::Catalog(Box::new(lookup)));
-                }
-            }
-            self.set_catalog_extent(cx, Extent::Whole);
-        }
-        let is_behind = self.catalog.replica.through < read_version;
-        if is_behind && (self.catalog_work(key).excerpt.is_none() || self.watches_deletions()) {
-            return self.follow_catalog(cx, read_version);
-        }
-        self.catalog.seen = self.catalog.seen.max(read_version);
-        self.decide_catalog(cx, key, read_version);
+    /// The catalog as of the last call that read it.
+    #[doc(hidden)]
+    pub const fn known_catalog(&self) -> &Catalog {
+        &self.catalog.catalog
     }
 
-    /// Continues a call with its excerpt, or else with the replica.
-    fn decide_catalog(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
-        let CatalogWork { want, excerpt, .. } = self.catalog_work(key).clone();
-        let catalog = || {
-            excerpt
-                .as_deref()
-                .map_or_else(|| self.known_catalog().clone(), CatalogExcerpt::to_catalog)
+    pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
+        let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get(&key) else {
+            panic!("{key:?} is not about the catalog");
         };
-        let owned = |(name, stream): (&str, StreamId)| (name.to_owned(), stream);
-        let response = match want {
-            Want::Replicate | Want::Lookup(_) => {
-                excerpt.map_or(Response::Retained, Response::Catalog)
-            }
-            Want::List => Response::Streams(catalog().iter().map(owned).collect()),
-            Want::ListDeleted => Response::Streams(catalog().deleted().map(owned).collect()),
-            Want::Resolve(name) => Response::Resolved(catalog().find(&name)),
-            Want::Delete(_) => return self.place_deletion(cx, key, &catalog(), read_version),
-            Want::Create(name, kind) => {
-                let catalog = catalog();
-                let reserved = match excerpt {
-                    Some(excerpt) => excerpt.reserved,
-                    None => self.catalog.reservations.reserve(&catalog, &name),
-                };
-                let Some(reserved) = reserved else {
-                    let stream = catalog.find(&name).unwrap_or_default();
-                    let detail = format!("stream {name:?} already exists as {stream}");
-                    return self.finish_operation(key, Err(Error::new(Code::StreamExists, detail)));
-                };
-                let stream = reserved.id;
-                self.catalog_work(key).creating = stream;
-                let mut transaction = Transaction::new();
-                transaction.record(StreamId::CATALOG, &reserved.into_creation(name, kind));
-                if kind != Kind::Plain {
-                    // Without a policy, the first cursor would trim it.
-                    let policy = Change::policy(stream, Policy::UNLIMITED);
-                    transaction.record(StreamId::RETENTION, &policy.to_record());
-                }
-                return self.commit_for_operation(cx, key, transaction, read_version);
-            }
+        let Some(read_version) = work.read_version else {
+            self.ask_for_operation(cx, key, Ask::ReadVersion);
+            return true;
         };
-        self.finish_operation(key, Ok(response));
+        if self.catalog.through < read_version {
+            self.follow_catalog(cx, read_version);
+            return true;
+        }
+        let want = work.want.clone();
+        match want {
+            Want::List => {
+                let all = self.catalog.catalog.iter();
+                let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
+                self.finish_operation(key, Ok(Response::Streams(streams)));
+            }
+            Want::ListDeleted => {
+                let all = self.catalog.catalog.deleted();
+                let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
+                self.finish_operation(key, Ok(Response::Streams(streams)));
+            }
+            Want::Delete(_) => self.place_deletion(cx, key, read_version),
+            Want::Resolve(name) => {
+                let found = self.catalog.catalog.find(&name);
+                self.finish_operation(key, Ok(Response::Resolved(found)));
+            }
+            Want::Create(name, kind) => self.define(cx, key, name, kind, read_version),
+        }
+        true
+    }
+
+    fn define(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        name: String,
+        kind: Kind,
+        read_version: Version,
+    ) {
+        if let Some(stream) = self.catalog.catalog.find(&name) {
+            let error = Error::new(
+                Code::StreamExists,
+                format!("stream {name:?} already exists as {stream}"),
+            );
+            return self.finish_operation(key, Err(error));
+        }
+        let stream = self.catalog.catalog.next_id();
+        if let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get_mut(&key) {
+            work.defining = stream;
+        }
+        let mut transaction = Transaction::new();
+        transaction
+            .record(StreamId::CATALOG, &self.catalog.catalog.creation_of_kind(&name, stream, kind));
+        if kind != Kind::Plain {
+            // Without a policy, the first cursor would trim it.
+            transaction.record(
+                StreamId::RETENTION,
+                &Change::policy(stream, Policy::UNLIMITED).to_record(),
+            );
+        }
+        self.commit_for_operation(cx, key, transaction, read_version);
     }
 
     /// Handles the verdict of an operation's commit: a catalog change or a retention change.
@@ -145,14 +127,15 @@ impl Session {
         if matches!(work.want, Want::Delete(_)) {
             return self.handle_deletion_verdict(cx, key, result);
         }
+        work.attempts += 1;
         match result {
             Ok(_) => {
-                let stream = work.creating;
+                let stream = work.defining;
                 self.finish_operation(key, Ok(Response::Created(stream)));
             }
-            // Only the next lookup tells whether the name was taken, or just the id.
             Err(error)
-                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists) =>
+                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists)
+                    && work.attempts < DEFINE_ATTEMPTS_MAX =>
             {
                 work.read_version = None;
                 self.retry_operation(cx, key);
@@ -161,15 +144,109 @@ impl Session {
         }
     }
 
-    fn catalog_work(&mut self, key: Key) -> &mut CatalogWork {
-        match self.operations.get_mut(&key) {
-            Some(Operation { work: Work::Catalog(work), .. }) => work,
-            other => panic!("{key:?} is not about the catalog: {other:?}"),
+    /// Waits for changes of the catalog, which may end pullers.
+    pub(super) fn watch_catalog(&mut self, cx: &mut Cx<'_>) {
+        if !self.catalog.puller.is_some_and(|puller| self.is_pulling(puller)) {
+            self.follow_catalog(cx, Version::ZERO);
         }
     }
-}
 
-/// Whether a refused lookup may succeed on the session's own replica.
-pub(super) fn needs_replica(refusal: &Refusal) -> bool {
-    matches!(refusal.code(), Code::Unsupported | Code::LimitExceeded | Code::Corrupt)
+    /// Whether the puller may deliver. Its first delivery may wait for the catalog, which needs no proxy.
+    pub(super) fn check_start(&mut self, cx: &mut Cx<'_>, id: PullerId) -> Result<bool, Refusal> {
+        let puller = self.pullers.get_mut(&id).expect("the caller has looked it up");
+        let (start, needed) = match (puller.start_check, puller.deliverable()) {
+            (StartCheck::Done, _) | (_, None) => return Ok(true),
+            // A fork lies at least a recovery's jump below all later commits, and the catalog's log server
+            // may lag this puller's by less than that.
+            (StartCheck::Due, Some((start, through))) => {
+                (start, through.minus_saturating(LIFE_VERSIONS_MAX))
+            }
+            (StartCheck::Waiting(needed), Some((start, _))) => (start, needed),
+        };
+        if start.max(self.catalog.through) < needed {
+            puller.start_check = StartCheck::Waiting(needed);
+            self.follow_catalog(cx, needed);
+            return Ok(false);
+        }
+        puller.start_check = StartCheck::Done;
+        self.catalog.catalog.check_position(start).map(|()| true)
+    }
+
+    fn follow_catalog(&mut self, cx: &mut Cx<'_>, read_version: Version) {
+        let puller = match self.catalog.puller {
+            Some(puller) => puller,
+            None => {
+                let from = PullFrom::after(vec![StreamId::CATALOG], self.catalog.through);
+                let puller = self.insert_puller(cx, from);
+                self.catalog.puller = Some(puller);
+                puller
+            }
+        };
+        self.want_pull(puller, Waiter::Catalog, read_version);
+    }
+
+    /// Handles the result of a catalog pull, and wakes the calls and pullers that wait for it.
+    pub(super) fn handle_catalog(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
+        let taken = result.and_then(|pulled| self.take_catalog(&pulled));
+        for (id, puller) in &mut self.pullers {
+            if matches!(puller.start_check, StartCheck::Waiting(_)) {
+                // A damaged catalog must not keep intact streams from being read.
+                if taken.is_err() {
+                    puller.start_check = StartCheck::Done;
+                }
+                self.ready.insert(Item::Puller(*id));
+            }
+        }
+        let waiting: Vec<Key> = self
+            .operations
+            .iter()
+            .filter(|(_, operation)| matches!(operation.work, Work::Catalog(_)))
+            .map(|(key, _)| *key)
+            .collect();
+        match taken {
+            Ok(()) => {
+                for key in waiting {
+                    self.ready.insert(Item::Operation(key));
+                }
+                if self.pullers.iter().any(|(id, of)| of.ends_at_deletion && self.is_pulling(*id)) {
+                    self.watch_catalog(cx);
+                }
+            }
+            Err(error) => {
+                if let Some(puller) = self.catalog.puller.take() {
+                    self.close_puller(cx, puller);
+                }
+                for key in waiting {
+                    let operation = &self.operations[&key];
+                    if !operation.is_asking {
+                        self.finish_operation(key, Err(error.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    fn note_deletion(&mut self, version: Version, stream: StreamId) {
+        self.catalog.deletions.push((version, stream));
+        for (id, puller) in &mut self.pullers {
+            if puller.note_deletion(version, stream) {
+                self.ready.insert(Item::Puller(*id));
+            }
+        }
+    }
+
+    fn take_catalog(&mut self, pulled: &Pulled) -> Result<(), Error> {
+        for batch in &pulled.batches {
+            for delivered in batch.records()? {
+                self.catalog.catalog.apply(&delivered.record)?;
+                let entry = Entry::from_record(&delivered.record)?;
+                if entry.is_deletion() {
+                    self.note_deletion(batch.version, entry.stream);
+                }
+            }
+        }
+        assert!(pulled.through >= self.catalog.through, "the catalog goes backwards");
+        self.catalog.through = pulled.through;
+        Ok(())
+    }
 }

@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 
 use common::message::ClusterView;
-use common::wire::{APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL};
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
     StreamId, placement,
@@ -36,7 +35,7 @@ struct Link {
     peer: Peer,
     me: Endpoint,
     takes_batches: bool,
-    protocol: u16,
+    serves_rows: bool,
     channels: BTreeMap<Role, Channel>,
 }
 
@@ -63,7 +62,6 @@ pub(super) enum Learned {
 pub(super) struct Cluster {
     links: BTreeMap<NodeId, Link>,
     view: Option<ClusterView>,
-    pub(super) disconnect_count: u64,
     /// The proxy in use.
     proxy: Option<Endpoint>,
     /// A proxy that failed or did not respond. It is picked again only if no other is connected.
@@ -87,21 +85,16 @@ impl Cluster {
     /// Registers a new connection to a node that has none.
     pub(super) fn connect(&mut self, peer: Peer, me: Endpoint) {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
-        let link = Link {
-            peer,
-            me,
-            takes_batches: false,
-            protocol: PROTOCOL_MIN,
-            channels: BTreeMap::new(),
-        };
+        let link =
+            Link { peer, me, takes_batches: false, serves_rows: false, channels: BTreeMap::new() };
         let old = self.links.insert(peer.node, link);
         assert!(old.is_none(), "{peer:?} is connected already");
     }
 
     pub(super) fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         if let Some(link) = self.links.get_mut(&node) {
-            link.takes_batches = protocol >= APPEND_BATCH_PROTOCOL;
-            link.protocol = protocol;
+            link.takes_batches = protocol >= common::wire::APPEND_BATCH_PROTOCOL;
+            link.serves_rows = protocol >= common::wire::ROWS_PROTOCOL;
         }
     }
 
@@ -128,7 +121,6 @@ impl Cluster {
         if self.links.get(&peer.node).is_none_or(|link| link.peer != peer) {
             return Vec::new();
         }
-        self.disconnect_count += 1;
         let link = self.links.remove(&peer.node);
         link.map(|link| link.outstanding().collect()).unwrap_or_default()
     }
@@ -228,22 +220,8 @@ impl Cluster {
 
     /// The connected nodes that serve a table's rows.
     pub(super) fn table_servers(&self, table: StreamId) -> Vec<Endpoint> {
-        let able = self
-            .holders(table)
-            .into_iter()
-            .filter(|at| self.links[&at.node].protocol >= ROWS_PROTOCOL);
+        let able = self.holders(table).into_iter().filter(|at| self.links[&at.node].serves_rows);
         able.take(common::table::TABLE_SERVERS).map(|at| at.with_role(Role::Node)).collect()
-    }
-
-    /// The connected nodes that serve lookups, best first. A proxy's node is sure to reach the catalog. All
-    /// clients get new ids from the same one, so that they get different ids.
-    pub(super) fn catalog_servers(&self, needs_id: bool) -> Vec<Endpoint> {
-        let first_proxy = self.view.as_ref().and_then(|view| view.proxies.first().copied());
-        let best = self.proxy.filter(|_| !needs_id).or(first_proxy).map(|proxy| proxy.node);
-        let able = self.links.values().filter(|link| link.protocol >= CATALOG_PROTOCOL);
-        let mut servers = Vec::from_iter(able.map(|link| link.peer.endpoint(Role::Node)));
-        servers.sort_by_key(|server| Some(server.node) != best);
-        servers
     }
 
     fn all_holders(&self, stream: StreamId) -> impl Iterator<Item = Endpoint> {

@@ -20,7 +20,6 @@
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
 //! | `ReadRows` | the node of one of the first two | `Rows` |
-//! | `ReadCatalog` | each connected node, from that of a proxy on | `CatalogExcerpt` |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
 //! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!
@@ -165,13 +164,6 @@ impl Session {
     #[must_use]
     pub const fn view(&self) -> Option<&ClusterView> {
         self.cluster.view()
-    }
-
-    /// Rises with each sign that a node may have failed: a lost connection or a new epoch.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn disruption_count(&self) -> u64 {
-        self.cluster.disconnect_count + self.cluster.epoch().0
     }
 
     /// Whether a commit could be sent now.
@@ -372,7 +364,7 @@ impl Session {
     }
 
     /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
-    /// no append batches and no lookups in the catalog.
+    /// no append batches.
     pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         self.cluster.set_protocol(node, protocol);
     }
@@ -591,7 +583,7 @@ impl Session {
         match owner {
             Owner::Call(call) => self.complete(call, result),
             Owner::Operation(key) => self.handle_operation_committed(cx, key, result),
-            Owner::Commit(_) | Owner::Puller(..) | Owner::Past(_) | Owner::Floor => {
+            Owner::Commit(_) | Owner::Puller(..) | Owner::Floor => {
                 panic!("{owner:?} waits for a message, not for a result")
             }
         }

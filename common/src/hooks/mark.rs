@@ -321,6 +321,4 @@ marks! {
     RepairedFromArchive "logserver.repaired_from_archive" Rare,
     /// A response had blocks from both the archive and the disk.
     ArchiveReadMerged "logserver.archive_read_merged" Rare,
-    /// A node served a lookup from its replica of the catalog.
-    CatalogLookup "node.catalog_lookup" Common,
 }

@@ -20,7 +20,6 @@
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! client  --ReadRows--> node                  --Rows--> client
-//! client  --ReadCatalog--> node               --CatalogExcerpt--> client
 //! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
@@ -34,7 +33,6 @@
 
 mod append_batch;
 mod balance;
-pub(crate) mod catalog;
 mod client;
 mod configure;
 mod copy;
@@ -50,8 +48,6 @@ mod rows;
 
 pub use append_batch::AppendBatch;
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
-#[doc(hidden)]
-pub use catalog::{CatalogExcerpt, ReadCatalog};
 pub use client::{
     ChangeMember, ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Describe,
     Described, FindCluster, FindId, FoundId, FoundSection, IdFound, Join, Joined, LaneOrder,
@@ -240,8 +236,6 @@ messages! {
     151 MoveReport Control boxed,
     152 MoveCopy Pull boxed,
     160 CopiedWithEvictions Pull boxed,
-    170 ReadCatalog Pull boxed,
-    171 CatalogExcerpt Pull boxed,
 }
 
 impl Message {
@@ -261,7 +255,6 @@ impl Message {
             Self::MemberChanged(reply) => reply.request,
             Self::Joined(reply) => reply.request,
             Self::Rows(reply) => reply.request,
-            Self::CatalogExcerpt(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

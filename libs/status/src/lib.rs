@@ -38,7 +38,6 @@ objects! {
         proxies: Vec<Proxy> [summary],
         resolvers: Vec<Resolver>,
         log: Log [summary],
-        catalog: Catalog,
         connectivity: Option<Connectivity>,
         replica_shortage: Option<String>,
         // The shell adds the rest.
@@ -64,8 +63,6 @@ objects! {
         health: Option<Health>,
         process: Process,
     }
-
-    struct Catalog { streams: usize, deleted_streams: usize }
 }
 
 /// Other crates call these instead of serde, so that its code is compiled once.

@@ -27,7 +27,6 @@ use super::store::disk_index::Found;
 use super::{Log, Purpose};
 use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
-use crate::format::meta::journal::TrimJournal;
 use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
 use crate::format::witness::Witness;
@@ -41,10 +40,6 @@ pub(crate) struct MetaSlots {
     /// recruitment.
     epochs: Vec<EpochStart>,
     trims: BTreeMap<StreamId, StreamTrim>,
-    /// The same trims, if the last write had them as a journal.
-    journal: Option<TrimJournal>,
-    /// The disk requests of the write in flight.
-    request_count: usize,
     /// The last frame of each segment whose successor was recycled.
     ends: BTreeMap<SegmentId, Sequence>,
     clean_shutdown: Option<Sequence>,
@@ -69,10 +64,7 @@ pub(crate) struct MetaSlots {
 }
 
 /// The write that copies a change to the second slot uses the log lane, between two flushes, up to this size.
-const COPY_IN_LOG_LANE_BYTES: u64 = 64 << 10;
-
-/// With fewer trimmed streams, one write of the whole slot costs less than the two of a journal.
-const JOURNAL_TRIMS_MIN: usize = 1024;
+const COPY_IN_LOG_LANE_BYTES: usize = 64 << 10;
 
 /// The most ranges of skipped versions that are kept. Older ranges are merged, which only makes idempotency
 /// ids expire later.
@@ -85,8 +77,6 @@ impl MetaSlots {
             locked: Epoch::ZERO,
             epochs: Vec::new(),
             trims: BTreeMap::new(),
-            journal: None,
-            request_count: 0,
             ends: BTreeMap::new(),
             clean_shutdown: None,
             start_ticket: 0,
@@ -244,14 +234,13 @@ impl MetaSlots {
             }
             self.history.streams.remove(&trim.stream);
         }
-        self.set_log_start(further(old, trim));
+        self.trims.insert(trim.stream, further(old, trim));
         self.touch(false)
     }
 
-    /// Sets where a stream starts in the log. For a stream with a history, that may go back.
+    /// Sets where the log of a stream with a history starts. Unlike a trim, that may go back.
     pub(super) fn set_log_start(&mut self, start: StreamTrim) {
         self.trims.insert(start.stream, start);
-        self.journal.iter_mut().for_each(|journal| journal.push(&start));
     }
 
     /// The last frame of segment `id`, if it was recorded because the next segment was recycled.
@@ -309,15 +298,7 @@ impl MetaSlots {
         [self.next(), self.next()]
     }
 
-    /// Handles the completion of one disk request.
-    pub(super) fn handle_written(&mut self, generation: u64) {
-        self.request_count -= 1;
-        if self.request_count == 0 {
-            self.written(generation);
-        }
-    }
-
-    fn written(&mut self, generation: u64) {
+    pub(super) fn written(&mut self, generation: u64) {
         assert!(
             generation == self.written && generation > self.durable,
             "one write is in flight: {generation} of {}, {} is durable",
@@ -331,65 +312,40 @@ impl MetaSlots {
         self.persisted < self.ticket && self.written == self.durable
     }
 
-    /// Begins the next generation, and returns it without its trims.
-    fn begin_generation(&mut self) -> Meta {
+    fn next(&mut self) -> (File, Bytes) {
         self.written += 1;
         self.manifest.witness = self.witness();
-        Meta {
+        let meta = Meta {
             generation: self.written,
             node: self.node,
             locked: self.locked,
             epochs: self.epochs.clone(),
-            trims: Vec::new(),
+            trims: self.trims.values().copied().collect(),
             ends: self
                 .ends
                 .iter()
                 .map(|(segment, last)| SegmentEnd { segment: *segment, last_sequence: *last })
                 .collect(),
             clean_shutdown: self.clean_shutdown,
-        }
-    }
-
-    /// The next generation as a whole slot.
-    fn next(&mut self) -> (File, Bytes) {
-        self.journal = None;
-        let meta =
-            Meta { trims: self.trims.values().copied().collect(), ..self.begin_generation() };
-        (File::Meta(meta.slot()), meta.encode_all(&self.manifest, &self.history))
-    }
-
-    /// The pages that the next generation changes in its slot, by file offset.
-    fn next_pages(&mut self) -> Vec<(u64, Bytes)> {
-        // After a clean shutdown, a release without the journal can open the log.
-        if self.trims.len() < JOURNAL_TRIMS_MIN || self.clean_shutdown.is_some() {
-            return vec![(0, self.next().1)];
-        }
-        let meta = self.begin_generation();
-        self.journal.take_if(|journal| journal.needs_compaction(self.trims.len()));
-        let journal = self.journal.get_or_insert_with(|| TrimJournal::new(self.trims.values()));
-        journal.encode(&meta, &self.manifest, &self.history)
+        };
+        let encoded = meta.encode_all(&self.manifest, &self.history);
+        self.last_bytes = encoded.len() as u64;
+        (File::Meta(meta.slot()), encoded)
     }
 
     pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
         if !self.is_write_due() {
             return;
         }
-        let pages = self.next_pages();
-        let generation = self.written;
-        self.request_count = pages.len();
-        self.last_bytes = pages.iter().map(|(_, data)| data.len() as u64).sum();
+        let (file, data) = self.next();
+        let (generation, data) = (self.written, Payload::from(data));
         // Only one meta write is in flight, so a copy queued after file creations and removals would delay
         // the next urgent change. A small copy costs less in the log lane.
-        let is_short = generation > self.ticket && self.last_bytes <= COPY_IN_LOG_LANE_BYTES;
+        let is_short = generation > self.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
         let is_urgent = self.persisted < self.urgent_ticket || is_short;
         let lane = if is_urgent { Lane::Log } else { Lane::Background };
-        let file = File::Meta(slot_of(generation));
-        for (count, (offset, data)) in (1..).zip(pages) {
-            // The last barrier covers the earlier writes of the lane.
-            let durable = count == self.request_count;
-            let op = DiskOp::Write { file, offset, data: Payload::from(data), durable };
-            io.request(cx, lane, Purpose::Meta(generation), op);
-        }
+        let op = DiskOp::Write { file, offset: 0, data, durable: true };
+        io.request(cx, lane, Purpose::Meta(generation), op);
     }
 
     /// The first offset of `stream` according to the meta, which may be ahead of the index.
@@ -552,33 +508,6 @@ mod tests {
         meta.written(copy.generation);
         assert_eq!(meta.persisted(), second);
         assert!(!meta.is_write_due());
-    }
-
-    #[test]
-    fn a_trim_writes_a_few_pages_however_many_streams_are_trimmed() {
-        for count in [2000, 20_000] {
-            let mut meta = MetaSlots::new(NodeId(1));
-            let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
-            (0..count).for_each(|stream| meta.set_log_start(of(stream, 5)));
-            let (mut slots, mut written_bytes) = ([Vec::new(), Vec::new()], 0);
-            for through in 6..2006 {
-                meta.trim(of(through * 7 % 500, through));
-                for (offset, data) in meta.next_pages() {
-                    let slot = &mut slots[usize::from(slot_of(meta.written))];
-                    let range = offset as usize..offset as usize + data.len();
-                    slot.resize(slot.len().max(range.end), 0);
-                    slot[range].copy_from_slice(&data);
-                    written_bytes += data.len();
-                }
-                if through % 97 == 0 {
-                    let stored = Meta::decode(&slots[usize::from(slot_of(meta.written))]).unwrap();
-                    assert!(stored.trims.iter().eq(meta.trims()), "generation {}", meta.written);
-                }
-            }
-            assert!(written_bytes / 2000 < 12 << 10, "{written_bytes} bytes for {count} streams");
-            meta.mark_clean(Sequence(1));
-            assert_eq!(meta.next_pages()[0].1[8], 2, "release 0.3.0 reads this format");
-        }
     }
 
     #[test]

@@ -265,7 +265,7 @@ impl Log {
                 self.appender.handle_flushed(cx, &mut self.io, &mut self.store, &mut self.meta)
             }
             (Purpose::Meta(generation), Ok(_)) => {
-                self.meta.handle_written(generation);
+                self.meta.written(generation);
                 if !self.is_open() {
                     self.meta.write(cx, &mut self.io);
                 }

@@ -2,7 +2,6 @@
 //! seeded network that delays, duplicates, reorders and loses messages.
 
 mod cases;
-mod catalog_server;
 mod deletion;
 mod lanes;
 mod log;

@@ -192,7 +192,11 @@ async fn look_up<'a>(
     for name in &args.streams {
         names.entry(find_stream(client, name).await?).or_insert(name.as_str());
     }
-    for topic in incomplete_topics(client.handle(), &names.values().copied().collect()).await? {
+    let ids = names.keys().copied().collect();
+    let topics =
+        client.handle().with(move |session, _| incomplete_topics(session.known_catalog(), &ids));
+    // Looking up a name has brought the catalog up to date.
+    for topic in topics.await? {
         tracing::warn!("{}", incomplete_topic_warning(&topic));
     }
     Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))

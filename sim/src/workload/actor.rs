@@ -283,7 +283,8 @@ impl Process for Actor {
             Input::Connected { node, me } => {
                 actor.io.session.connected(cx, node, me.endpoint(Role::Client));
                 // Some connections lead to an earlier release, as during an upgrade.
-                if actor.io.shared.borrow().has_batches_and_jobs()
+                if actor.writer.is_some()
+                    && actor.io.shared.borrow().has_batches_and_jobs()
                     && !me.incarnation.0.is_multiple_of(4)
                 {
                     actor.io.session.set_protocol(node.node, common::wire::PROTOCOL);

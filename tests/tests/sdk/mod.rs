@@ -1,7 +1,6 @@
 //! `millrace-client` against real nodes.
 
 mod api;
-mod catalog;
 mod consumers;
 mod engines;
 mod examples;

@@ -21,7 +21,7 @@ use super::{Denied, Grants, Names};
 /// Streams without a known name in one message.
 const MISSING_MAX: usize = 1 << 16;
 /// How far above the catalog's next id a stream may be created. Ids thus stay below 2^56: see `keys`.
-const ID_GAP_MAX: u64 = 2 * common::internal::RESERVATIONS_MAX as u64;
+const ID_GAP_MAX: u64 = 1 << 14;
 /// A stream, its import positions and their snapshot are the longest chain.
 const COMPANIONS_MAX: u32 = 2;
 const ALIAS_PREFIX: &str = "__reused/";
@@ -100,7 +100,6 @@ impl<'a> Judge<'a> {
                 describe.streams.iter().try_for_each(|id| self.stream(Describe, *id))
             }
             Message::ReadRows(read) => self.stream(Read, read.table),
-            Message::ReadCatalog(_) => self.stream(Read, StreamId::CATALOG),
             Message::Locate(locate) => self.stream(Describe, locate.stream),
             Message::Trim(trim) => self.stream(Admin, trim.stream),
             Message::Status(_) => {

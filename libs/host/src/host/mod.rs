@@ -11,7 +11,6 @@ mod config;
 mod credentials;
 mod directory;
 mod disk;
-mod due;
 mod enforcer;
 mod expiry;
 mod gateway;

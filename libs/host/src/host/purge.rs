@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use client::async_client::Client;
 use common::catalog::{Catalog, DELETIONS_MAX};
-use common::internal::Selector;
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
 use common::{StreamId, Version};
@@ -14,12 +13,13 @@ use tokio::task::JoinSet;
 
 use super::enforcer::{IN_FLIGHT, is_held};
 
+/// Streams per `Describe` request, and purged streams that one pass checks again.
+const DESCRIBED_MAX: u64 = 1024;
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
 const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 
 /// State between passes.
 pub(super) struct Purge {
-    /// Streams per `Describe` request, and purged streams that one pass checks again.
     described_max: usize,
     purged: BTreeSet<StreamId>,
     /// A write admitted before a deletion can commit after the purge, so streams are rechecked in turn.
@@ -27,7 +27,8 @@ pub(super) struct Purge {
 }
 
 impl Purge {
-    pub(super) const fn new(described_max: usize) -> Self {
+    pub(super) fn new(pull_streams_max: u64) -> Self {
+        let described_max = pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
         Self { described_max, purged: BTreeSet::new(), recheck_from: StreamId::ZERO }
     }
 
@@ -114,7 +115,7 @@ impl Purge {
 
 async fn delete_orphans(client: &Client) -> Result<()> {
     let orphans: Vec<StreamId> =
-        client.handle().look_up(Selector::all_companions().into()).await?.orphans().collect();
+        client.handle().catalog(|catalog| catalog.orphans().collect()).await?;
     for orphans in orphans.chunks(ORPHANS_MAX) {
         client.delete_streams(orphans.to_vec()).await?;
     }

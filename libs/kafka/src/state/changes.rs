@@ -9,10 +9,11 @@ use common::record::Record;
 use common::retention::managed;
 
 use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
-use super::{
-    BUDGET_BYTES, OFFSETS_HEADER, REPLY_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER, Usage,
-};
+use super::{OFFSETS_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER};
 use crate::error::{Kafka, Result, fail};
+
+/// Beyond this size, rows can only be deleted or rewritten without much growth.
+pub(crate) const STATE_BYTES_MAX: usize = 256 << 20;
 
 /// Whether a commit may use the segments that a full disk reserves. Those must last until retention is
 /// shortened, so each priority has a limit.
@@ -46,7 +47,7 @@ pub(crate) struct Changes {
     /// Set for the second attempt on a full disk.
     uses_reserve: bool,
     stream: Option<StreamId>,
-    usage: Usage,
+    is_full: bool,
     appended: BTreeSet<StreamId>,
 }
 
@@ -54,6 +55,7 @@ impl Changes {
     pub(super) fn new(state: &State, uses_reserve: bool) -> Self {
         let mut transaction = Transaction::new();
         transaction.read_version(state.through);
+        let is_full = state.bytes > STATE_BYTES_MAX;
         Self {
             transaction,
             needs_fresh_state: false,
@@ -61,7 +63,7 @@ impl Changes {
             priority: Priority::Ordinary,
             uses_reserve,
             stream: state.stream,
-            usage: state.usage,
+            is_full,
             appended: BTreeSet::new(),
         }
     }
@@ -80,24 +82,22 @@ impl Changes {
 
     pub(crate) fn put<R: Row>(&mut self, table: &Table<R>, key: &R::Key, row: &R) -> Result<()> {
         let value = encode(FORMAT, row);
-        if self.usage.bytes::<R>() > BUDGET_BYTES
+        if self.is_full
+            && R::KIND != BrokerRow::KIND
             && table.get(key).is_none_or(|old| old.bytes < value.len())
         {
-            let message =
-                format!("{} exceed their budget of {BUDGET_BYTES} bytes", Usage::name::<R>());
+            let message = format!(
+                "the gateway's state exceeds {STATE_BYTES_MAX} bytes; delete unused groups"
+            );
             return fail(Kafka::PolicyViolation, message);
         }
         let mut record = Record::put(self.write::<R>(key)?, value);
         if self.has_pending_offsets && R::KIND == TransactionRow::KIND {
             record.headers.push((OFFSETS_HEADER.into(), Bytes::new()));
         }
-        self.record(record)
-    }
-
-    pub(crate) fn put_broker(&mut self, id: i32, row: &BrokerRow, is_reply: bool) -> Result<()> {
-        let mut record = Record::put(self.write::<BrokerRow>(&id)?, encode(FORMAT, row));
-        record.headers.push((UPGRADED_HEADER.into(), Bytes::new()));
-        record.headers.extend(is_reply.then(|| (REPLY_HEADER.into(), Bytes::new())));
+        if R::KIND == BrokerRow::KIND {
+            record.headers.push((UPGRADED_HEADER.into(), Bytes::new()));
+        }
         self.record(record)
     }
 
@@ -128,8 +128,8 @@ impl Changes {
     }
 
     /// For work that was promised before the state became full.
-    pub(crate) fn allow_growth(&mut self) {
-        self.usage = Usage::default();
+    pub(crate) const fn allow_growth(&mut self) {
+        self.is_full = false;
     }
 
     pub(crate) fn delete<R: Row>(&mut self, key: &R::Key) -> Result<()> {

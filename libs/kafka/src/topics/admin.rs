@@ -320,7 +320,7 @@ fn create_streams(
             format!("the partition count ({count}) must be from {min} to {PARTITIONS_MAX}");
         return fail(Kafka::InvalidPartitions, message);
     }
-    if state.catalog.counts().0 + indexes.len() > STREAMS_MAX {
+    if state.catalog.iter().count() + indexes.len() > STREAMS_MAX {
         return fail(
             Kafka::PolicyViolation,
             format!("the cluster would have over {STREAMS_MAX} streams"),

@@ -4,7 +4,6 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use client::Client;
 use common::catalog::ReusedOffsets;
-use common::internal::Selector;
 use common::{Code, Offset, StreamId};
 use serde_json::json;
 
@@ -59,10 +58,11 @@ pub(super) fn run(args: &ReusedOffsetsArgs, output: Output) -> Result<Exit> {
 }
 
 pub(crate) async fn check_offset(client: &Client, stream: StreamId, offset: Offset) -> Result<()> {
-    let warning = match client.handle().look_up(Selector::for_offsets_of(stream).into()).await {
+    let check = client.handle().catalog(move |catalog| catalog.check_offset(stream, offset));
+    let warning = match check.await {
         // Below its minimum, a cluster still serves reads by stream id, but no current catalog.
         Err(error) if error.code() == Code::NotEnoughReplicas => None,
-        found => found?.check_offset(stream, offset)?,
+        checked => checked??,
     };
     if let Some(warning) = warning {
         complain(&format!("millrace: warning: {warning}"));
