@@ -102,7 +102,7 @@ async fn check_history(source: &Source<'_>, capture: &mut Capture, draft: &Draft
     let manifest = &draft.manifest;
     // The trims in an attempt's progress are those of its version.
     let after = capture.position().max(Version(manifest.version));
-    let now = retry!(source, source.session.read_version())?;
+    let now = source.read_version_reaching(after).await?;
     if now < after {
         return Err(Error::diverged(format!(
             "the last backup is at {after}, the cluster at {now}"

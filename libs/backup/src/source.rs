@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use archive::internal::CaptureError;
 use client::handle::SessionHandle;
-use common::Code;
+use common::{Code, Version};
 use futures_util::future::{Either, select};
 
 use crate::{Error, Result, Target};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// For so many pauses, one proxy's read version may lag another's.
+const LAG_PAUSES_MAX: u32 = 10;
 
 pub(crate) struct Source<'a> {
     pub(crate) session: &'a SessionHandle,
@@ -38,6 +40,19 @@ macro_rules! retry {
 pub(crate) use retry;
 
 impl Source<'_> {
+    /// A read version. It is below `earlier`, another read version, only if the cluster has lost that one.
+    pub(crate) async fn read_version_reaching(&self, earlier: Version) -> Result<Version> {
+        let mut pauses = 0;
+        loop {
+            let version = retry!(self, self.session.read_version())?;
+            if version >= earlier || pauses == LAG_PAUSES_MAX {
+                return Ok(version);
+            }
+            self.target.sleep(RETRY_PAUSE).await;
+            pauses += 1;
+        }
+    }
+
     /// Fails if the cluster takes longer than the timeout.
     pub(crate) async fn wait<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
         if let Either::Left((result, _)) =
