@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use common::catalog::{Catalog, Kind};
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
-use common::retention::{Policy, Retention};
+use common::retention::{Ledger, Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
@@ -304,8 +304,25 @@ impl SessionHandle {
 
     /// One stream's cursors, policy and trim floor.
     pub async fn retention(&self, stream: StreamId) -> Result<Retention, Error> {
-        let found = self.list_retention().await?.into_iter().find(|(of, _)| *of == stream);
-        Ok(found.map(|(_, retention)| retention).unwrap_or_default())
+        let read = move |ledger: &Ledger| ledger.stream(stream).cloned().unwrap_or_default();
+        Ok(self.ledger(read).await?.1)
+    }
+
+    /// Takes a read version, and reads the retention ledger with every change through it.
+    #[doc(hidden)]
+    pub async fn ledger<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Ledger) -> T + Clone + Send + 'static,
+    ) -> Result<(Version, T), Error> {
+        loop {
+            let response = self.request(Session::follow_retention).await?;
+            let version = expect_response!(response, Response::ReadVersion)?;
+            let read = read.clone();
+            let found = self.with(move |session, _| session.ledger_through(version).map(read));
+            if let Some(found) = found.await? {
+                return Ok((version, found));
+            }
+        }
     }
 
     /// Like [`Session::set_policy`], but also for internal streams.

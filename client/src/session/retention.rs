@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use common::ages::VersionAges;
 use common::message::{Place, StreamState};
-use common::retention::{CHANGES_MAX, Change, Cursor, Policy};
+use common::retention::{CHANGES_MAX, Change, Cursor, Ledger, Policy, Subject, after_trim};
 use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 
 use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Want};
@@ -153,6 +153,17 @@ impl Session {
         self.retain(cx, call, StreamId::RETENTION, Want::Tidy);
     }
 
+    /// Brings the session's copy of the ledger up to date, and responds with a read version.
+    pub(crate) fn follow_retention(&mut self, cx: &mut Cx<'_>, call: CallId) {
+        self.retain(cx, call, StreamId::RETENTION, Want::Follow);
+    }
+
+    /// `None` if a trim has overtaken the copy since [`Session::follow_retention`] responded with `version`.
+    pub(crate) fn ledger_through(&self, version: Version) -> Option<&Ledger> {
+        let RetentionFollower { ledger, through, is_complete, .. } = &self.retention;
+        (*is_complete && *through >= version).then_some(ledger)
+    }
+
     pub(crate) fn set_policy_managed(
         &mut self,
         cx: &mut Cx<'_>,
@@ -277,10 +288,18 @@ impl Session {
             }
             _ => Change::to_record,
         };
-        for change in changes {
-            transaction.record(StreamId::RETENTION, &to_record(change));
-        }
+        let is_copy = matches!(work.want, Want::Tidy);
         work.outcome = Some(outcome);
+        for change in changes {
+            let mut record = to_record(change);
+            if let Subject::Cursor(name) = &change.subject
+                && is_copy
+                && self.retention.ledger.is_after_trim(change.stream, name)
+            {
+                record = after_trim(record);
+            }
+            transaction.record(StreamId::RETENTION, &record);
+        }
         self.commit_for_operation(cx, key, transaction, read_version);
     }
 
@@ -395,8 +414,8 @@ impl Session {
     fn take_changes(&mut self, pulled: &Pulled) -> Result<(), Error> {
         for batch in &pulled.batches {
             for delivered in batch.records()? {
-                let change = Change::from_record(&delivered.record)?;
-                self.retention.ledger.apply(batch.version, batch.commit_time, change);
+                let ledger = &mut self.retention.ledger;
+                ledger.apply_record(batch.version, batch.commit_time, &delivered.record)?;
             }
         }
         assert!(pulled.through >= self.retention.through, "the ledger goes backwards");

@@ -1319,7 +1319,7 @@ type PullResponse struct {
 	// a false one was interrupted: resume it. Older nodes leave it out.
 	Done *bool `protobuf:"varint,8,opt,name=done,proto3,oneof" json:"done,omitempty"`
 	// In the first response of a pull from the oldest records: the streams whose earlier records are gone.
-	// It omits those that begin with their snapshot, or at a cursor that the consumer already had.
+	// It omits those that begin with their snapshot, or at the consumer's checkpoint.
 	TrimmedStreams []string `protobuf:"bytes,9,rep,name=trimmed_streams,json=trimmedStreams,proto3" json:"trimmed_streams,omitempty"`
 	// Kafka topics of which the pull reads partition 0 (the stream `orders`), but not all others (`orders/1`
 	// and so on). Set in the first response, and within seconds if a topic gains partitions later.

@@ -214,9 +214,12 @@ def test_a_new_reader_learns_that_records_are_gone(db, stream):
     assert db.pull(stream).trimmed_streams == ()
     db.trim(stream, before=1)
     assert db.pull(stream).trimmed_streams == (stream.name,)
-    for expected in [(stream.name,), ()]:
+    for _ in range(2):
         with db.subscribe("late", stream) as late:
-            assert late.trimmed_streams == expected
+            assert late.trimmed_streams == (stream.name,)
+    db.mark_applied("late", stream, db.latest_version())
+    with db.subscribe("late", stream) as late:
+        assert late.trimmed_streams == ()
 
 
 def test_reading_only_partition_0_warns(db):

@@ -176,6 +176,8 @@ fn a_replay_names_the_streams_whose_records_are_gone() {
             (json!({"streams": ["s", "t"]}), json!(["s"])),
             (json!({"prefix": ""}), json!(["s"])),
             (json!({"streams": ["s"], "consumer": "second"}), json!(["s"])),
+            // The first response may have been lost.
+            (json!({"streams": ["s"], "consumer": "second"}), json!(["s"])),
             (json!({"streams": ["s"], "consumer": "first"}), json!([])),
             (json!({"streams": ["s"], "newest": true}), json!([])),
         ] {

@@ -272,11 +272,23 @@ fn transactions_that_a_trim_has_made_partial_are_flagged() {
             ""
         );
 
-        for expected in [vec![both[1].id()], Vec::new()] {
-            let all = [both[0], both[1], &late];
-            let subscription = db.subscribe("new", &all, Start::Oldest).await.unwrap();
-            assert_eq!(subscription.trimmed_streams(), expected);
+        let all = [both[0], both[1], &late];
+        let reported = async || {
+            db.subscribe("new", &all, Start::Oldest).await.unwrap().trimmed_streams().to_vec()
+        };
+        assert_eq!([reported().await, reported().await], [[both[1].id()]; 2]);
+        // Enough outdated records that the ledger's oldest entries are copied, and their originals trimmed.
+        let (client, written) = (node.client().await, db.latest_version().await.unwrap());
+        for count in 1..600 {
+            let policy = common::retention::Policy { age_ms: 0, bytes: count << 30 };
+            client.set_policy(late.id(), policy).await.unwrap();
         }
+        while client.tidy_retention().await.unwrap() != client::async_client::Tidied::Done {}
+        let ledger = client.describe_streams([common::StreamId::RETENTION]).await.unwrap();
+        assert!(ledger[0].trimmed_through >= written);
+        assert_eq!(reported().await, [both[1].id()]);
+        db.mark_applied("new", &all, db.latest_version().await.unwrap()).await.unwrap();
+        assert_eq!(reported().await, []);
     });
 }
 

@@ -30,6 +30,10 @@ impl Session {
             Decision::Answer(Err(error))
         };
         match want {
+            Want::Follow => {
+                self.retention.is_complete = true;
+                Decision::Answer(Ok(Response::ReadVersion(read_version)))
+            }
             Want::List => {
                 let all = self.retention.ledger.iter();
                 let all = all.map(|(stream, entry)| (stream, entry.clone())).collect();

@@ -41,6 +41,8 @@ pub struct NewCursor {
 #[derive(Clone, Debug)]
 pub(in crate::session) enum Want {
     List,
+    /// Only brings the session's copy up to date.
+    Follow,
     Create(NewCursor),
     Advance {
         name: String,
@@ -113,6 +115,8 @@ pub(in crate::session) struct RetentionFollower {
     pub(super) through: Version,
     /// Whether the ledger's trim position, where reading starts, is known.
     pub(super) has_begun: bool,
+    /// Whether it has been read through a read version since, and so has every entry.
+    pub(super) is_complete: bool,
     /// How many times reading has started.
     pub(super) begun: u64,
     pub(super) puller: Option<PullerId>,

@@ -8,19 +8,19 @@
 //! before the snapshot's chunks. That *snapshot cursor* retains them, and holds the checkpoint until one
 //! reaches the snapshot's end. See [`Cursor::on_snapshot`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
 use common::catalog::{LastCursor, check_name};
-use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Retention};
+use common::retention::{
+    CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger, Retention, after_trim,
+};
 
 use super::cursor_writes::CursorWrites;
 use super::follower::Starts;
 use crate::{Code, Database, Result, StreamId, Version, WallTime, lock};
-
-type Ledger = BTreeMap<StreamId, Retention>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotCursor {
@@ -48,6 +48,8 @@ impl SnapshotCursor {
 pub(super) struct Positions {
     pub(super) starts: Starts,
     pub(super) snapshots: BTreeMap<StreamId, SnapshotCursor>,
+    /// The streams whose cursors are [after a trim](after_trim).
+    pub(super) trimmed_streams: Vec<StreamId>,
 }
 
 impl Positions {
@@ -83,6 +85,17 @@ impl Positions {
 pub(super) struct Stored {
     pub(super) position: Option<Version>,
     pub(super) snapshot: Option<SnapshotCursor>,
+    is_after_trim: bool,
+}
+
+/// The part of the ledger that concerns a consumer.
+struct Found {
+    read_version: Version,
+    /// Of its streams, and of those on which it has a cursor.
+    retentions: BTreeMap<StreamId, Retention>,
+    stored: BTreeMap<StreamId, Stored>,
+    /// Of all consumers.
+    cursor_count: usize,
 }
 
 impl Stored {
@@ -97,6 +110,7 @@ struct Target {
     through: Version,
     snapshot: Option<SnapshotCursor>,
     change: Option<Change>,
+    is_after_trim: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -126,12 +140,14 @@ impl Cursors {
 
     /// Creates or moves all cursors.
     pub(super) async fn open(&self, through: Version) -> Result<()> {
-        self.open_each(|_, _| (through, None)).await.map(drop)
+        self.open_each(&[], |_, _| (through, None)).await.map(drop)
     }
 
-    /// Creates or moves each stream's cursors to where `start` says.
+    /// Creates or moves each stream's cursors to where `start` says. A new one on a stream of `trimmed`,
+    /// which is sorted, is [after a trim](after_trim).
     pub(super) async fn open_each(
         &self,
+        trimmed: &[StreamId],
         start: impl Fn(StreamId, Stored) -> (Version, Option<SnapshotCursor>),
     ) -> Result<Positions> {
         self.change(|stream, retention, stored| {
@@ -144,7 +160,11 @@ impl Cursors {
                     }),
                     None => Some(self.begin(stream, retention, through)?),
                 };
-            Ok(Target { through, snapshot, change })
+            let is_after_trim = match stored.position {
+                Some(position) => stored.is_after_trim && position == through,
+                None => trimmed.binary_search(&stream).is_ok(),
+            };
+            Ok(Target { through, snapshot, change, is_after_trim })
         })
         .await
     }
@@ -234,7 +254,7 @@ impl Cursors {
             let is_needed =
                 through > old.through || old.lease_ms > 0 || snapshot != stored.snapshot;
             let change = is_needed.then(|| Change::cursor(stream, &self.name, new));
-            Ok(Target { through: new.through, snapshot, change })
+            Ok(Target { through: new.through, snapshot, change, is_after_trim: false })
         });
         advanced.await.map(drop)
     }
@@ -242,13 +262,13 @@ impl Cursors {
     pub(super) async fn remove(&self) -> Result<()> {
         let removed = self.change(|stream, _, stored| {
             let change = stored.position.map(|_| Change::drop_cursor(stream, &self.name));
-            Ok(Target { through: Version::ZERO, snapshot: None, change })
+            Ok(Target { through: Version::ZERO, snapshot: None, change, is_after_trim: false })
         });
         removed.await.map(drop)
     }
 
     pub(super) async fn stored(&self) -> Result<BTreeMap<StreamId, Stored>> {
-        Ok(self.db.retrying(|| self.read()).await?.1)
+        Ok(self.db.retrying(|| self.read()).await?.stored)
     }
 
     pub(super) fn unknown(&self, stream: StreamId) -> Error {
@@ -272,15 +292,16 @@ impl Cursors {
     ) -> Result<Positions> {
         let session = &self.db.0.session;
         let attempt = || async {
-            let latest = session.read_version().await?;
-            let (mut ledger, all) = self.read().await?;
+            let Found { read_version, mut retentions, stored: all, cursor_count } =
+                self.read().await?;
             let (mut transaction, mut positions) = (Transaction::new(), Positions::default());
-            transaction.read_version(latest);
-            let mut new_count = 0;
+            transaction.read_version(read_version);
+            let (mut new_count, mut new_snapshots) = (0, Vec::new());
             for (stream, stored) in all {
-                let Target { through, snapshot, change } =
-                    decide(stream, ledger.entry(stream).or_default(), stored)?;
+                let Target { through, snapshot, change, is_after_trim } =
+                    decide(stream, retentions.entry(stream).or_default(), stored)?;
                 positions.starts.insert(stream, through);
+                positions.trimmed_streams.extend(is_after_trim.then_some(stream));
                 new_count += usize::from(stored.position.is_none() && change.is_some());
                 positions.snapshots.extend(snapshot.map(|snapshot| (stream, snapshot)));
                 let of_snapshot = match (snapshot, stored.snapshot) {
@@ -289,21 +310,24 @@ impl Cursors {
                         Some(Change::cursor(new.position.0, &self.name, new.encode()))
                     }
                     (Some(new @ SnapshotCursor { position: (store, after), .. }), _) => {
-                        self.check_start(store, ledger.entry(store).or_default(), after)?;
+                        new_snapshots.push((store, after));
                         Some(Change::begin_cursor(store, &self.name, new.encode()))
                     }
                     (None, old) => old.map(|old| Change::drop_cursor(old.position.0, &self.name)),
                 };
-                for change in change.into_iter().chain(of_snapshot) {
-                    transaction.record(StreamId::RETENTION, &change.to_record());
+                let record = change.map(|change| change.to_record());
+                let record = if is_after_trim { record.map(after_trim) } else { record };
+                for record in record.into_iter().chain(of_snapshot.map(|of| of.to_record())) {
+                    transaction.record(StreamId::RETENTION, &record);
                 }
             }
+            self.check_snapshot_starts(new_snapshots).await?;
             if self.name.is_empty() {
                 return Ok(positions);
             }
-            let count: usize = ledger.values().map(|retention| retention.cursors.len()).sum();
-            if new_count > 0 && count + new_count > ENTRIES_MAX {
-                let detail = format!("the cluster has {count} cursors; the limit is {ENTRIES_MAX}");
+            if new_count > 0 && cursor_count + new_count > ENTRIES_MAX {
+                let detail =
+                    format!("the cluster has {cursor_count} cursors; the limit is {ENTRIES_MAX}");
                 return Err(Error::new(Code::LimitExceeded, detail));
             }
             if !transaction.is_empty() {
@@ -324,15 +348,22 @@ impl Cursors {
         self.db.retrying(attempt).await
     }
 
-    async fn read(&self) -> Result<(Ledger, BTreeMap<StreamId, Stored>), Error> {
+    async fn read(&self) -> Result<Found, Error> {
         // Before the ledger, which then has the cursor of each stream that was added.
         let (streams, session) = (lock(&self.streams).clone(), &self.db.0.session);
-        let ledger = Ledger::from_iter(session.list_retention().await?);
+        let (name, own) = (self.name.clone(), streams.clone());
+        let read = move |ledger: &Ledger| {
+            let marked = ledger.streams_of(&name).filter(|id| ledger.is_after_trim(*id, &name));
+            let ids = BTreeSet::from_iter(own.into_iter().chain(ledger.streams_of(&name)));
+            (select(ledger, ids), BTreeSet::from_iter(marked), ledger.cursor_count())
+        };
+        let (read_version, (ledger, marked, cursor_count)) = session.ledger(read).await?;
         let cursor = |id: &StreamId| ledger.get(id)?.cursors.get(&self.name);
         let position = |id: &StreamId| Some(cursor(id)?.through);
-        let mut all = BTreeMap::from_iter(
-            streams.iter().map(|id| (*id, Stored { position: position(id), snapshot: None })),
-        );
+        let mut all = BTreeMap::from_iter(streams.iter().map(|id| {
+            let is_after_trim = marked.contains(id);
+            (*id, Stored { position: position(id), snapshot: None, is_after_trim })
+        }));
         // Most checkpoints need no catalog.
         if ledger.keys().any(|id| position(id).is_some() && !all.contains_key(id)) {
             let streams = Vec::from_iter(all.keys().copied());
@@ -344,7 +375,18 @@ impl Cursors {
                     store.and_then(|store| Some(SnapshotCursor::decode(store, cursor(&store)?)));
             }
         }
-        Ok((ledger, all))
+        Ok(Found { read_version, retentions: ledger, stored: all, cursor_count })
+    }
+
+    async fn check_snapshot_starts(&self, starts: Vec<(StreamId, Version)>) -> Result<(), Error> {
+        if starts.is_empty() {
+            return Ok(());
+        }
+        let stores = Vec::from_iter(starts.iter().map(|(store, _)| *store));
+        let (_, mut found) = self.db.0.session.ledger(|ledger| select(ledger, stores)).await?;
+        starts.into_iter().try_for_each(|(store, after)| {
+            self.check_start(store, found.entry(store).or_default(), after)
+        })
     }
 
     fn begin(
@@ -385,6 +427,14 @@ impl Cursors {
         }
         Ok(())
     }
+}
+
+/// The entries of these streams.
+pub(super) fn select(
+    ledger: &Ledger,
+    streams: impl IntoIterator<Item = StreamId>,
+) -> BTreeMap<StreamId, Retention> {
+    streams.into_iter().filter_map(|id| Some((id, ledger.stream(id)?.clone()))).collect()
 }
 
 #[test]

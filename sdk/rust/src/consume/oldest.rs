@@ -6,7 +6,7 @@ use client::snapshot::{self, Snapshot};
 use common::catalog::{Catalog, Kind};
 use futures_util::future::try_join_all;
 
-use super::cursors::SnapshotCursor;
+use super::cursors::{SnapshotCursor, select};
 use crate::{Database, Result, StreamId, Version};
 
 /// Snapshots that are looked up at once.
@@ -26,9 +26,15 @@ pub(super) async fn find(
     streams: impl Iterator<Item = StreamId>,
 ) -> Result<BTreeMap<StreamId, Oldest>> {
     // Before the catalog and the manifests, because a compaction raises the floor last.
-    let ledger = BTreeMap::from_iter(db.retrying(|| db.0.session.list_retention()).await?);
+    let streams = Vec::from_iter(streams);
+    let read = || {
+        let streams = streams.clone();
+        db.0.session.ledger(|ledger| select(ledger, streams))
+    };
+    let (_, ledger) = db.retrying(read).await?;
     let floor = |id| ledger.get(&id).map_or(Version::ZERO, |retention| retention.floor);
-    let mut found = BTreeMap::from_iter(streams.map(|id| (id, Oldest::After(floor(id)))));
+    let mut found =
+        BTreeMap::from_iter(streams.into_iter().map(|id| (id, Oldest::After(floor(id)))));
     let compacted = || {
         let trimmed = Vec::from_iter(found.keys().copied().filter(|id| floor(*id) > Version::ZERO));
         db.0.session.catalog(move |catalog: &Catalog| {

@@ -123,8 +123,10 @@ impl Database {
             Some(prefix) => check_deleted(&cursors, prefix, start, skip_deleted_through).await?,
             None => None,
         };
-        let (mut positions, trimmed_streams) =
+        let mut positions =
             open_cursors(&cursors, start, earlier, resolved.latest, &matching, resumed).await?;
+        let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
+        trimmed_streams.retain(|_| start == Start::Oldest);
         positions.skip_through(given);
         let numbers = positions.numbers();
 
@@ -171,8 +173,7 @@ impl SubscribeOptions {
     }
 }
 
-/// Starts over while trims and compactions overtake the oldest records that it has found. Also returns
-/// [`Subscription::trimmed_streams`].
+/// Starts over while trims and compactions overtake the oldest records that it has found.
 async fn open_cursors(
     cursors: &Cursors,
     start: Start,
@@ -180,41 +181,44 @@ async fn open_cursors(
     latest: Version,
     matching: &[Stream],
     resumed: Option<Version>,
-) -> Result<(Positions, Vec<StreamId>)> {
+) -> Result<Positions> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
     let (deadline, mut found, mut checkpoint) =
         (db.deadline(db.0.limits.timeout), BTreeMap::new(), None);
     loop {
-        // Before the cursors exist: a caller that tries again after an error would no longer be new.
         let trimmed_streams = oldest::trimmed_streams(db, &found).await?;
         let opened =
-            cursors.open_each(|id, Stored { position, snapshot }| match (start, position) {
-                (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
-                    let moved = |of: SnapshotCursor| match earlier {
-                        EarlierCursors::Keep if of.checkpoint < version => of,
-                        _ => SnapshotCursor { checkpoint: version, ..of },
-                    };
-                    (end, snapshot.map(moved))
-                }
-                (Start::After(version), Some(position)) if earlier == EarlierCursors::Keep => {
-                    (position.min(version), snapshot)
-                }
-                (Start::After(version), _) => (version, None),
-                (_, Some(position)) => (position, snapshot),
-                (Start::Newest, None) => (latest, None),
-                (Start::Oldest, None) => match (found.get(&id), checkpoint) {
-                    // A stream that the prefix has gained must have lost nothing since the checkpoint.
-                    (Some(Oldest::After(floor)), Some(checkpoint)) if matching.contains(&id) => {
-                        (Version::min(*floor, checkpoint), None)
+            cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, .. }| {
+                match (start, position) {
+                    (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
+                        let moved = |of: SnapshotCursor| match earlier {
+                            EarlierCursors::Keep if of.checkpoint < version => of,
+                            _ => SnapshotCursor { checkpoint: version, ..of },
+                        };
+                        (end, snapshot.map(moved))
                     }
-                    (Some(Oldest::After(floor)), _) => (*floor, None),
-                    (Some(Oldest::Snapshot(through, cursor)), _) => (*through, Some(*cursor)),
-                    (Some(Oldest::Unreadable) | None, _) => (Version::ZERO, None),
-                },
+                    (Start::After(version), Some(position)) if earlier == EarlierCursors::Keep => {
+                        (position.min(version), snapshot)
+                    }
+                    (Start::After(version), _) => (version, None),
+                    (_, Some(position)) => (position, snapshot),
+                    (Start::Newest, None) => (latest, None),
+                    (Start::Oldest, None) => match (found.get(&id), checkpoint) {
+                        // A stream that the prefix has gained must have lost nothing since the checkpoint.
+                        (Some(Oldest::After(floor)), Some(checkpoint))
+                            if matching.contains(&id) =>
+                        {
+                            (Version::min(*floor, checkpoint), None)
+                        }
+                        (Some(Oldest::After(floor)), _) => (*floor, None),
+                        (Some(Oldest::Snapshot(through, cursor)), _) => (*through, Some(*cursor)),
+                        (Some(Oldest::Unreadable) | None, _) => (Version::ZERO, None),
+                    },
+                }
             });
         let trimmed = match opened.await {
             Err(error) if error.code() == Code::Trimmed && start == Start::Oldest => error,
-            opened => return Ok((opened?, trimmed_streams)),
+            opened => return opened,
         };
         let stored = cursors.stored().await?;
         checkpoint = stored.values().filter_map(|stored| stored.position).min().or(resumed);

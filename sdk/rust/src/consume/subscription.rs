@@ -147,8 +147,9 @@ impl Subscription {
         &self.streams
     }
 
-    /// With [`Start::Oldest`](super::Start::Oldest), the streams in which the consumer had no cursor, and
-    /// whose oldest records are gone. A stream that begins with its snapshot is not among them.
+    /// With [`Start::Oldest`](super::Start::Oldest), the streams whose oldest records were gone when the
+    /// consumer began there, until its first checkpoint. A stream that begins with its snapshot is not among
+    /// them.
     #[must_use]
     pub fn trimmed_streams(&self) -> &[StreamId] {
         self.pull.trimmed_streams()

@@ -62,7 +62,7 @@ class Subscription(Pull):
     """An endless pull that resumes after its last checkpoint.
 
     Only batches through the version `whole_after` may be partial. Together they give each table's rows at it.
-    `trimmed_streams` omits the streams that begin with a snapshot, or at a cursor that the consumer had.
+    `trimmed_streams` omits the streams that begin with a snapshot, or at the consumer's checkpoint.
     """
 
     def __init__(
