@@ -169,6 +169,8 @@ knobs! {
     /// Minimum interval between segment compactions; 0 disables them. A segment qualifies once at most a
     /// quarter of it has been live for ten intervals.
     condense_ms = 1000, 1 => 100;
+    /// Trimmed streams from which a trim appends to the meta instead of rewriting it.
+    journal_trims_min = 1024, 1 => 16;
     /// Number of preallocated segments.
     spare_segments = 2, 1 => 2;
     /// Maximum recycled segments kept in addition. All but one are deleted after 60 x `condense_ms` unused.

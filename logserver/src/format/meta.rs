@@ -11,7 +11,7 @@
 //! off size field                             trim
 //!   0   4  magic           "MRMT"            off size field
 //!   4   4  checksum        over 8..end         0   8  stream
-//!   8   2  format version  1 to 4              8   8  through          version, inclusive
+//!   8   2  format version  1 to 5              8   8  through          version, inclusive
 //!  10   2  clean           1 = shut down      16   8  first offset     that is left
 //!  12   4  length          0 in format 1      24   8  last gone        version <= through
 //!  16   8  generation
@@ -27,8 +27,9 @@
 //!  68  12  zero
 //! ```
 //!
-//! Format 2 adds the manifest, format 3 the history, and format 4 the evictions. Every later format keeps the
-//! first 16 bytes, so that a build can tell a newer slot from a damaged one.
+//! Format 2 adds the manifest, format 3 the history, and format 4 the evictions. In format 5 the trims come
+//! first, as a journal. Every later format keeps the first 16 bytes, so that a build can tell a newer slot
+//! from a damaged one.
 //!
 //! A write replaces the older slot, so a torn write cannot damage the newer one, and the newest intact slot
 //! has the last durable state. These actions depend on the meta:
@@ -37,6 +38,8 @@
 //! - A lock is persisted before the log server responds to it (I8).
 //! - A segment's end is persisted before the segment after it is recycled. Otherwise only the footer, which
 //!   may get damaged, would record where the remaining segment ends.
+
+pub(crate) mod journal;
 
 use bytes::Bytes;
 use common::disk::padded;
@@ -59,6 +62,8 @@ pub const FORMAT_WITH_MANIFEST: u16 = 2;
 pub const FORMAT_WITH_HISTORY: u16 = 3;
 /// The format version of a slot that lists evicted streams. It is written only while there are any.
 pub const FORMAT_WITH_EVICTIONS: u16 = 4;
+/// The format version of a slot with a journal of trims.
+const FORMAT_WITH_JOURNAL: u16 = 5;
 
 /// The `through` of a stream that has moved to other log servers. Such an entry does not say how far the
 /// stream is trimmed, and must not be copied to another log.
@@ -270,7 +275,7 @@ impl Meta {
             None
         } else {
             let mut length = (raw.length.get() as usize).max(HEAD_BYTES);
-            if let format @ (FORMAT_WITH_HISTORY | FORMAT_WITH_EVICTIONS) = raw.format.get() {
+            if let format @ FORMAT_WITH_HISTORY..=FORMAT_WITH_JOURNAL = raw.format.get() {
                 check(bytes, length, MAGIC, format)?;
                 let end = length.saturating_sub(raw.eviction_bytes.get() as usize);
                 let start = end.saturating_sub(raw.history_bytes.get() as usize);
@@ -285,8 +290,22 @@ impl Meta {
             let manifest = bytes.get(bare..length).and_then(Manifest::decode);
             Some(manifest.ok_or(MetaError::Contradiction { what: "the manifest" })?)
         };
-        let (start_bytes, rest) = bytes[HEAD_BYTES..bare].split_at(starts * EPOCH_START_BYTES);
-        let (trim_bytes, end_bytes) = rest.split_at(trims * TRIM_BYTES);
+        let (lists, end_bytes) =
+            bytes[HEAD_BYTES..bare].split_at(starts * EPOCH_START_BYTES + trims * TRIM_BYTES);
+        let decode_trims = |bytes: &[u8]| {
+            bytes
+                .chunks_exact(TRIM_BYTES)
+                .filter_map(read::<RawTrim>)
+                .map(StreamTrim::from)
+                .collect()
+        };
+        let (start_bytes, trims) = if raw.format.get() == FORMAT_WITH_JOURNAL {
+            let (trim_bytes, start_bytes) = lists.split_at(trims * TRIM_BYTES);
+            (start_bytes, journal::latest(decode_trims(trim_bytes)))
+        } else {
+            let (start_bytes, trim_bytes) = lists.split_at(starts * EPOCH_START_BYTES);
+            (start_bytes, decode_trims(trim_bytes))
+        };
         let clean_shutdown = match raw.clean.get() {
             0 => None,
             1 => Some(Sequence(raw.clean_shutdown.get())),
@@ -301,11 +320,7 @@ impl Meta {
                 .filter_map(read::<RawEpochStart>)
                 .map(EpochStart::from)
                 .collect(),
-            trims: trim_bytes
-                .chunks_exact(TRIM_BYTES)
-                .filter_map(read::<RawTrim>)
-                .map(StreamTrim::from)
-                .collect(),
+            trims,
             ends: end_bytes
                 .chunks_exact(END_BYTES)
                 .filter_map(read::<RawEnd>)

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use common::archive::Eviction;
 use common::disk::{DiskOp, File, Lane};
-use common::message::EpochPlan;
+use common::message::{EpochPlan, LogState};
 use common::{Cx, Epoch, NodeId, Offset, Payload, SegmentId, Sequence, StreamId, Version};
 
 use super::io::Io;
@@ -27,6 +27,7 @@ use super::store::disk_index::Found;
 use super::{Log, Purpose};
 use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
+use crate::format::meta::journal::TrimJournal;
 use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
 use crate::format::witness::Witness;
@@ -40,6 +41,10 @@ pub(crate) struct MetaSlots {
     /// recruitment.
     epochs: Vec<EpochStart>,
     trims: BTreeMap<StreamId, StreamTrim>,
+    /// The same trims, if the last write had them as a journal.
+    journal: Option<TrimJournal>,
+    /// The disk requests of the write in flight.
+    request_count: usize,
     /// The last frame of each segment whose successor was recycled.
     ends: BTreeMap<SegmentId, Sequence>,
     clean_shutdown: Option<Sequence>,
@@ -64,7 +69,7 @@ pub(crate) struct MetaSlots {
 }
 
 /// The write that copies a change to the second slot uses the log lane, between two flushes, up to this size.
-const COPY_IN_LOG_LANE_BYTES: usize = 64 << 10;
+const COPY_IN_LOG_LANE_BYTES: u64 = 64 << 10;
 
 /// The most ranges of skipped versions that are kept. Older ranges are merged, which only makes idempotency
 /// ids expire later.
@@ -77,6 +82,8 @@ impl MetaSlots {
             locked: Epoch::ZERO,
             epochs: Vec::new(),
             trims: BTreeMap::new(),
+            journal: None,
+            request_count: 0,
             ends: BTreeMap::new(),
             clean_shutdown: None,
             start_ticket: 0,
@@ -234,13 +241,14 @@ impl MetaSlots {
             }
             self.history.streams.remove(&trim.stream);
         }
-        self.trims.insert(trim.stream, further(old, trim));
+        self.set_log_start(further(old, trim));
         self.touch(false)
     }
 
-    /// Sets where the log of a stream with a history starts. Unlike a trim, that may go back.
+    /// Sets where a stream starts in the log. For a stream with a history, that may go back.
     pub(super) fn set_log_start(&mut self, start: StreamTrim) {
         self.trims.insert(start.stream, start);
+        self.journal.iter_mut().for_each(|journal| journal.push(&start));
     }
 
     /// The last frame of segment `id`, if it was recorded because the next segment was recycled.
@@ -298,7 +306,15 @@ impl MetaSlots {
         [self.next(), self.next()]
     }
 
-    pub(super) fn written(&mut self, generation: u64) {
+    /// Handles the completion of one disk request.
+    pub(super) fn handle_written(&mut self, generation: u64) {
+        self.request_count -= 1;
+        if self.request_count == 0 {
+            self.written(generation);
+        }
+    }
+
+    fn written(&mut self, generation: u64) {
         assert!(
             generation == self.written && generation > self.durable,
             "one write is in flight: {generation} of {}, {} is durable",
@@ -312,40 +328,68 @@ impl MetaSlots {
         self.persisted < self.ticket && self.written == self.durable
     }
 
-    fn next(&mut self) -> (File, Bytes) {
+    /// Begins the next generation, and returns it without its trims.
+    fn begin_generation(&mut self) -> Meta {
         self.written += 1;
         self.manifest.witness = self.witness();
-        let meta = Meta {
+        Meta {
             generation: self.written,
             node: self.node,
             locked: self.locked,
             epochs: self.epochs.clone(),
-            trims: self.trims.values().copied().collect(),
+            trims: Vec::new(),
             ends: self
                 .ends
                 .iter()
                 .map(|(segment, last)| SegmentEnd { segment: *segment, last_sequence: *last })
                 .collect(),
             clean_shutdown: self.clean_shutdown,
-        };
-        let encoded = meta.encode_all(&self.manifest, &self.history);
-        self.last_bytes = encoded.len() as u64;
-        (File::Meta(meta.slot()), encoded)
+        }
     }
 
-    pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+    /// The next generation as a whole slot.
+    fn next(&mut self) -> (File, Bytes) {
+        self.journal = None;
+        let meta =
+            Meta { trims: self.trims.values().copied().collect(), ..self.begin_generation() };
+        (File::Meta(meta.slot()), meta.encode_all(&self.manifest, &self.history))
+    }
+
+    /// The pages that the next generation changes in its slot, by file offset.
+    fn next_pages(&mut self, journal_trims_min: u64, state: LogState) -> Vec<(u64, Bytes)> {
+        // A journal takes more space. After a clean shutdown, a release without it can open the log.
+        if (self.trims.len() as u64) < journal_trims_min
+            || state == LogState::Full
+            || self.clean_shutdown.is_some()
+        {
+            return vec![(0, self.next().1)];
+        }
+        let meta = self.begin_generation();
+        self.journal.take_if(|journal| journal.needs_compaction(self.trims.len()));
+        let journal = self.journal.get_or_insert_with(|| TrimJournal::new(self.trims.values()));
+        journal.encode(&meta, &self.manifest, &self.history)
+    }
+
+    pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io, state: LogState) {
         if !self.is_write_due() {
             return;
         }
-        let (file, data) = self.next();
-        let (generation, data) = (self.written, Payload::from(data));
+        let pages = self.next_pages(cx.knobs.journal_trims_min, state);
+        let generation = self.written;
+        self.request_count = pages.len();
+        self.last_bytes = pages.iter().map(|(_, data)| data.len() as u64).sum();
         // Only one meta write is in flight, so a copy queued after file creations and removals would delay
         // the next urgent change. A small copy costs less in the log lane.
-        let is_short = generation > self.ticket && data.len() <= COPY_IN_LOG_LANE_BYTES;
+        let is_short = generation > self.ticket && self.last_bytes <= COPY_IN_LOG_LANE_BYTES;
         let is_urgent = self.persisted < self.urgent_ticket || is_short;
         let lane = if is_urgent { Lane::Log } else { Lane::Background };
-        let op = DiskOp::Write { file, offset: 0, data, durable: true };
-        io.request(cx, lane, Purpose::Meta(generation), op);
+        let file = File::Meta(slot_of(generation));
+        for (count, (offset, data)) in (1..).zip(pages) {
+            // The last barrier covers the earlier writes of the lane.
+            let durable = count == self.request_count;
+            let op = DiskOp::Write { file, offset, data: Payload::from(data), durable };
+            io.request(cx, lane, Purpose::Meta(generation), op);
+        }
     }
 
     /// The first offset of `stream` according to the meta, which may be ahead of the index.
@@ -508,6 +552,41 @@ mod tests {
         meta.written(copy.generation);
         assert_eq!(meta.persisted(), second);
         assert!(!meta.is_write_due());
+    }
+
+    #[test]
+    fn a_trim_writes_a_few_pages_however_many_streams_are_trimmed() {
+        for count in [2000, 20_000] {
+            let mut meta = MetaSlots::new(NodeId(1));
+            let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
+            (0..count).for_each(|stream| meta.set_log_start(of(stream, 5)));
+            let (mut slots, mut written_bytes) = ([Vec::new(), Vec::new()], 0);
+            for through in 6..2006 {
+                meta.trim(of(through * 7 % 500, through));
+                for (offset, data) in meta.next_pages(1024, LogState::Open) {
+                    let slot = &mut slots[usize::from(slot_of(meta.written))];
+                    let range = offset as usize..offset as usize + data.len();
+                    assert!(slot.is_empty() || range.end <= slot.len(), "the file grows");
+                    // The first write of a slot makes room for the later ones.
+                    written_bytes += if slot.is_empty() { 0 } else { data.len() };
+                    slot.resize(slot.len().max(range.end), 0);
+                    slot[range].copy_from_slice(&data);
+                }
+                if through % 97 == 0 {
+                    let stored = Meta::decode(&slots[usize::from(slot_of(meta.written))]).unwrap();
+                    assert!(stored.trims.iter().eq(meta.trims()), "generation {}", meta.written);
+                }
+            }
+            assert!(written_bytes / 2000 < 12 << 10, "{written_bytes} bytes for {count} streams");
+            let compact = meta.next_pages(1024, LogState::Full);
+            assert!(compact[0].1.len() <= (count as usize * 32).next_multiple_of(4096) + 4096);
+            meta.mark_clean(Sequence(1));
+            assert_eq!(
+                meta.next_pages(1024, LogState::Open)[0].1[8],
+                2,
+                "release 0.3.0 reads this format"
+            );
+        }
     }
 
     #[test]

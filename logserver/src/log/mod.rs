@@ -265,9 +265,9 @@ impl Log {
                 self.appender.handle_flushed(cx, &mut self.io, &mut self.store, &mut self.meta)
             }
             (Purpose::Meta(generation), Ok(_)) => {
-                self.meta.written(generation);
+                self.meta.handle_written(generation);
                 if !self.is_open() {
-                    self.meta.write(cx, &mut self.io);
+                    self.meta.write(cx, &mut self.io, self.files.state());
                 }
                 self.after_sync(cx);
             }
@@ -311,7 +311,7 @@ impl Log {
             );
             self.store.remove_history_files(cx, &mut self.io, &mut self.files, &self.meta);
         }
-        self.meta.write(cx, &mut self.io);
+        self.meta.write(cx, &mut self.io, self.files.state());
         self.witness.schedule(cx, &self.meta);
         self.stop(cx);
     }
@@ -345,7 +345,7 @@ impl Log {
         match *marked {
             None => {
                 *marked = Some(self.meta.mark_clean(self.appender.tip().sequence));
-                self.meta.write(cx, &mut self.io);
+                self.meta.write(cx, &mut self.io, self.files.state());
             }
             // Wait for background writes too, so that nothing is written after the log reports `stopped`.
             Some(ticket) if self.meta.persisted() >= ticket && !is_writing => {

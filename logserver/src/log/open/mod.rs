@@ -475,6 +475,7 @@ impl Opening {
         log.meta.mark_unclean();
         let ticket = log.meta.touch(true);
         self.ticket = Some(ticket);
-        log.meta.write(cx, &mut log.io);
+        // Whether the disk has space is not known yet.
+        log.meta.write(cx, &mut log.io, common::message::LogState::Full);
     }
 }

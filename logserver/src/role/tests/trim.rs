@@ -1,9 +1,10 @@
 //! Tests of `Trim` and `Describe`.
 
+use common::disk::File;
 use common::message::{
     Announce, Describe, Locate, Located, Message, Place, StreamState, Trim, Trimmed,
 };
-use common::{Code, Endpoint, Note, Offset, Refusal, RequestId, Role, StreamId, Version};
+use common::{Code, Endpoint, Note, Offset, Prng, Refusal, RequestId, Role, StreamId, Version};
 
 use crate::testing::rig::{JUMP, Rig, client, endpoint, proxy, push, versions};
 
@@ -211,5 +212,44 @@ fn of_the_systems_streams_only_the_ledger_and_the_audit_are_trimmed_by_clients()
         let codes: Vec<Code> = rig.refusals().iter().map(|refusal| refusal.code()).collect();
         let refused: &[Code] = if is_taken { &[] } else { &[Code::SystemStream] };
         assert_eq!(codes, refused, "s{stream}");
+    }
+}
+
+#[test]
+fn journaled_trims_survive_a_crash_at_any_step_and_the_loss_of_a_slot() {
+    const STREAMS: u64 = 1200;
+    let mut rig = Rig::serving(1);
+    for at in 0..2 * STREAMS / 40 {
+        let blocks = Vec::from_iter((0..40).map(|index| (17 + (40 * at + index) % STREAMS, 1, 1)));
+        rig.push(1, push(at, at + 1, &blocks));
+        rig.settle();
+    }
+    rig.send(proxy(), 1, Announce { known_committed: Version(60) });
+    for stream in 17..17 + STREAMS {
+        trim(&mut rig, stream, 30);
+        if stream % 8 == 0 {
+            rig.settle();
+        }
+    }
+    assert_eq!(trimmed(&mut rig).len() as u64, STREAMS);
+    assert_eq!(rig.disk.peek(File::Meta(0), 0, 4096)[8], 5, "the slot's format");
+    trim(&mut rig, 500, 60);
+    let mut is_acknowledged = false;
+    while !is_acknowledged {
+        assert!(rig.disk_step());
+        is_acknowledged = !trimmed(&mut rig).is_empty();
+        for seed in 0..6 {
+            let mut disk = rig.disk.clone();
+            disk.crash(&mut Prng::new(seed));
+            if is_acknowledged {
+                disk.flip(File::Meta(seed as u8 % 2), 20_000);
+            }
+            let mut after = Rig::with(seed, rig.knobs.clone(), disk);
+            after.settle();
+            assert_eq!(after.halts, []);
+            let through = |stream| after.server.log.store().trimmed_through(StreamId(stream)).0;
+            assert!((17..17 + STREAMS).all(|stream| stream == 500 || through(stream) == 30));
+            assert!(through(500) == 60 || (through(500) == 30 && !is_acknowledged));
+        }
     }
 }
