@@ -321,4 +321,8 @@ marks! {
     RepairedFromArchive "logserver.repaired_from_archive" Rare,
     /// A response had blocks from both the archive and the disk.
     ArchiveReadMerged "logserver.archive_read_merged" Rare,
+    /// A node served a lookup from its replica of the catalog.
+    CatalogLookup "node.catalog_lookup" Common,
+    /// A restart took a block of idempotency ids from a segment's copy.
+    IdsFromCopy "logserver.ids_from_copy" Common,
 }

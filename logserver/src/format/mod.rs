@@ -34,6 +34,7 @@ pub(crate) mod evictions;
 mod flaw;
 pub mod frame;
 pub(crate) mod history;
+pub(crate) mod id_copy;
 pub mod inspect;
 pub mod manifest;
 pub mod meta;

@@ -12,7 +12,6 @@ use common::record::{SECTION_HEADER_BYTES, sections};
 use common::{StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::frame::FrameHeader;
-use super::scan::ScannedFrame;
 
 /// A zone ends when it has a segment's bytes divided by this number, or [`ZONE_BLOCKS_MAX`] blocks.
 const ZONES_PER_SEGMENT: u64 = 256;
@@ -60,13 +59,6 @@ impl Zones {
             zone_bytes: segment_bytes / ZONES_PER_SEGMENT,
             streams: BTreeMap::new(),
             row_count: 0,
-        }
-    }
-
-    pub(crate) fn add_frame(&mut self, frame: &ScannedFrame) {
-        assert_eq!(frame.entries.len(), frame.bodies.len(), "the scan has read the bodies");
-        for (entry, body) in frame.entries.iter().zip(&frame.bodies) {
-            self.add(&frame.header, entry.stream, core::slice::from_ref(body));
         }
     }
 

@@ -57,6 +57,8 @@ pub(super) enum Purpose {
     IndexPages { id: LookupId, index_pages: Range<u32> },
     /// A segment's time index, or its first page.
     Times { id: SegmentId, bytes: u64 },
+    /// The copy of a segment's id blocks, or its last page.
+    IdCopy { id: SegmentId, bytes: u64 },
     /// Frames of a walk.
     Walk { id: WalkId, bytes: u64 },
     /// A step of writing a compacted segment.
@@ -79,6 +81,7 @@ impl Purpose {
                 | Self::IndexPages { .. }
                 | Self::Walk { .. }
                 | Self::Times { .. }
+                | Self::IdCopy { .. }
                 | Self::FreeSpace
         )
     }

@@ -24,6 +24,7 @@
 //! - [`witness`]: records the durable end outside the active segment
 //! - [`discard`]: removes the damaged part of a log
 //! - [`read`]: reads the bodies of blocks that have left the tail
+//! - [`id_copy`]: reads the copy of a segment's idempotency ids
 //! - [`repair`]: rewrites a corrupt block in place
 //!
 //! # Invariants
@@ -38,6 +39,7 @@ mod builder;
 mod compact;
 mod discard;
 mod files;
+mod id_copy;
 mod inbound;
 pub(crate) mod index;
 mod io;
@@ -61,6 +63,8 @@ pub use open::{LogSummary, open_read_only};
 pub(crate) use read::{ReadFailure, ReadId, is_near, read_bytes};
 pub(crate) use repair::{RepairId, RepairOutcome};
 pub(crate) use segments::fits_segment;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::disk::{DiskCompletion, DiskError, DiskOutput, File};
@@ -105,6 +109,11 @@ pub(crate) enum LogEvent {
         id: ReadId,
         /// The bodies in the order requested, or the unreadable blocks, ascending by version.
         result: Result<Vec<Bytes>, Vec<ReadFailure>>,
+    },
+    /// The read of `Log::read_id_copy` is done.
+    IdCopy {
+        /// Not verified. Empty if the segment has no readable copy.
+        bodies: BTreeMap<Version, Bytes>,
     },
     /// An index lookup has ended. After a success, retry the query that returned `Missing`.
     LookedUp {
@@ -249,6 +258,9 @@ impl Log {
             }
             (Purpose::Times { id, bytes }, result) => {
                 self.store.handle_times(cx, &mut self.io, id, bytes, result.map(data));
+            }
+            (Purpose::IdCopy { id, bytes }, result) => {
+                self.handle_id_copy(cx, id, bytes, result.map(data));
             }
             (Purpose::Walk { id, bytes }, result) => {
                 self.handle_walked(cx, id, bytes, result.map(data));

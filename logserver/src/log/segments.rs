@@ -25,7 +25,8 @@ use common::{Cx, Epoch, NodeId, SegmentId, Sequence, StreamId, Version};
 use super::store::times::Times;
 use super::{Edition, Log, Tip};
 use crate::format::contents::Contents;
-use crate::format::frame::head_bytes;
+use crate::format::frame::{FrameHeader, head_bytes};
+use crate::format::id_copy::IdCopy;
 use crate::format::segment::{
     EpochStart, Footer, SEGMENT_HEADER_BYTES, SegmentHeader, Trailer, footer_bytes_max,
     trailer_offset,
@@ -73,6 +74,8 @@ pub(super) struct Segment {
     /// Its index, which is built when it is sealed.
     pub(super) segment_index: Option<SegmentIndex>,
     pub(super) times: Times,
+    /// Until it is sealed.
+    pub(super) id_copy: IdCopy,
 }
 
 /// The in-memory part of a sealed segment's index.
@@ -130,6 +133,7 @@ impl Segment {
             epoch_starts: Vec::new(),
             segment_index: None,
             times: Times::Unknown,
+            id_copy: IdCopy::EMPTY,
         }
     }
 
@@ -177,6 +181,14 @@ impl Segment {
         self.edition.file(id)
     }
 
+    /// Adds a block to the time index or to the copy of the ids.
+    pub(super) fn summarize(&mut self, header: &FrameHeader, stream: StreamId, pieces: &[Bytes]) {
+        self.times.zones().add(header, stream, pieces);
+        if stream == StreamId::IDS {
+            self.id_copy.add(header.version, pieces, self.file_bytes);
+        }
+    }
+
     /// Whether `group_bytes` (whole pages) with `blocks` more blocks leave room for footer and trailer.
     pub(super) fn has_room(&self, group_bytes: u64, blocks: usize) -> bool {
         // In theory every frame of a group could begin an epoch, though in practice that never happens.
@@ -186,7 +198,8 @@ impl Segment {
         let footer = footer_bytes_max(self.block_count + blocks, streams, starts);
         // The time index is optional, and must not keep the largest frame out of an empty segment.
         let times = if self.frame_count > 0 { self.times.bytes_max(blocks) } else { 0 };
-        self.at + group_bytes + footer + times <= trailer_offset(self.file_bytes)
+        self.at + group_bytes + footer + times + self.id_copy.bytes()
+            <= trailer_offset(self.file_bytes)
     }
 }
 

@@ -357,6 +357,7 @@ impl LogServer {
                 self.repairs.handle_fetch_read(cx, &self.log, id, result);
             }
             LogEvent::Read { id, result } => self.handle_read(cx, id, result),
+            LogEvent::IdCopy { bodies } => self.handle_id_copy(cx, bodies),
             LogEvent::LookedUp { id, segment, result } => {
                 self.handle_looked_up(cx, id, segment, result);
             }

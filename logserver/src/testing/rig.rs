@@ -46,6 +46,8 @@ pub(crate) struct Rig {
     pub(crate) notes: Vec<Note>,
     pub(crate) marks: Vec<Mark>,
     pub(crate) halts: Vec<Halt>,
+    /// The bytes of all disk reads.
+    pub(crate) read_bytes: u64,
     /// How many log servers hold each stream.
     pub(crate) replication: u8,
     /// The other log server of the epochs, if there is one.
@@ -74,6 +76,7 @@ impl Rig {
             notes: Vec::new(),
             marks: Vec::new(),
             halts: Vec::new(),
+            read_bytes: 0,
             replication: 1,
             other: Some(endpoint(2, Role::LogServer)),
             timers: BTreeMap::new(),
@@ -120,7 +123,12 @@ impl Rig {
                 Output::Disarm(timer) => {
                     self.timers.remove(&timer);
                 }
-                Output::Disk(request) => self.disk.request(request),
+                Output::Disk(request) => {
+                    if let common::disk::DiskOp::Read { bytes, .. } = request.op {
+                        self.read_bytes += bytes;
+                    }
+                    self.disk.request(request);
+                }
                 Output::Halt(halt) => self.halts.push(halt),
                 Output::Note(note) => self.notes.push(note),
                 Output::Mark(mark) => self.marks.push(mark),

@@ -479,7 +479,10 @@ impl Opening {
         if log.meta.is_dropped(header.epoch, header.version) {
             segment.end = end_before;
         } else if !cx.knobs.plants.is_active_in_log(LogBug::ScanUnindexed) {
-            segment.times.zones().add_frame(frame);
+            assert_eq!(frame.entries.len(), frame.bodies.len(), "the scan has read the bodies");
+            for (entry, body) in frame.entries.iter().zip(&frame.bodies) {
+                segment.summarize(header, entry.stream, core::slice::from_ref(body));
+            }
         }
         let tip = Tip {
             sequence: header.sequence,

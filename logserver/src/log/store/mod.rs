@@ -115,7 +115,7 @@ impl Store {
         for (entry, block) in entries.iter().zip(&blocks) {
             let is_first = self.index.insert(entry.stream, place(header, entry, at));
             segment.enter_block(entry.stream, is_first);
-            segment.times.zones().add(header, entry.stream, block.body.pieces());
+            segment.summarize(header, entry.stream, block.body.pieces());
             at += u64::from(entry.bytes);
         }
         let bodies = blocks.into_iter().map(|entry| (entry.block.stream, entry.body));

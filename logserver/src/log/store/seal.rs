@@ -9,6 +9,7 @@ use common::{Cx, Mark, Payload, SegmentId};
 use super::Store;
 use super::times::Times;
 use crate::format::contents::{Contents, encode_index_pages};
+use crate::format::id_copy::IdCopy;
 use crate::format::segment::{Footer, trailer_offset};
 use crate::format::time_index::TimeIndex;
 use crate::log::Purpose;
@@ -62,11 +63,18 @@ impl Store {
         if offset + (data.len() + pages.len()) as u64 <= trailer_at {
             data.push(pages);
         }
+        let ids = core::mem::replace(&mut segment.id_copy, IdCopy::EMPTY).encode();
+        let mut end = Payload::new();
+        if offset + (data.len() + ids.len()) as u64 <= trailer_at && !segment.edition.has_gaps() {
+            end.push(ids);
+        }
+        let end_at = trailer_at - end.len() as u64;
+        end.push(trailer);
         let file = segment.file(id);
         let write = |offset, data, durable| DiskOp::Write { file, offset, data, durable };
         let footer_write = write(offset, data, false);
         io.request(cx, Lane::Background, Purpose::Footer, footer_write);
-        let trailer_write = write(trailer_at, Payload::from(trailer), true);
+        let trailer_write = write(end_at, end, true);
         io.request(cx, Lane::Background, Purpose::Trailer(id), trailer_write);
     }
 

@@ -7,16 +7,16 @@
 //!  FindId requests wait meanwhile; all other requests are served
 //! ```
 //!
-//! Id blocks are interleaved with the data of their versions, so reloading them reads most of the log's last
-//! `id_life_versions`. Opening the log must not wait for that. An unreadable block is reported for repair and
-//! retried a few times. After that, its ids count as forgotten.
+//! Id blocks are interleaved with the data of their versions, so they come from each segment's
+//! [copy](crate::format::id_copy) if it has one. Other blocks are read in place. An unreadable one is
+//! reported for repair and retried a few times. After that, its ids count as forgotten.
 //!
 //! # Invariants
 //! ```text
 //! by version: ids already added < ids being read < ids left to read < `behind`
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,6 +47,8 @@ pub(in crate::role) struct IdReload {
     tries: u32,
     /// Limits the next read after a failure: to the blocks before the unreadable one, or to that block alone.
     count_max: Option<usize>,
+    /// The segment whose copy was requested last, and the bodies in that copy.
+    copy: Option<(SegmentId, BTreeMap<Version, Bytes>)>,
     /// The blocks that were pushed or copied during the reload, in version order.
     behind: VecDeque<(Version, Bytes)>,
 }
@@ -57,6 +59,7 @@ enum Step {
     #[default]
     Idle,
     Reading(ReadId, Vec<BlockRef>),
+    ReadingCopy(SegmentId),
     /// An index lookup for the next blocks is pending.
     Seeking,
     /// Waiting to retry a block.
@@ -135,7 +138,10 @@ impl LogServer {
 
     /// Reads the next blocks, or ends the reload if none are left.
     pub(in crate::role) fn reload_more(&mut self, cx: &mut Cx<'_>) {
-        assert!(!matches!(self.ids.reload.step, Step::Reading(..)), "one read at a time");
+        assert!(
+            !matches!(self.ids.reload.step, Step::Reading(..) | Step::ReadingCopy(_)),
+            "one read at a time"
+        );
         while let Some((after, through)) = self.ids.reload.left() {
             // Some blocks may have been trimmed meanwhile.
             let after = after.max(self.log.store().trimmed_through(StreamId::IDS));
@@ -151,6 +157,16 @@ impl LogServer {
                 self.ids.reload.after = found.through.max(after);
                 continue;
             }
+            let segment = found.blocks[0].1.segment;
+            found.blocks.retain(|(_, block)| block.segment == segment);
+            let has_asked = self.ids.reload.copy.as_ref().is_some_and(|(of, _)| *of == segment);
+            if !has_asked && self.log.may_have_id_copy(segment) {
+                self.ids.reload.step = Step::ReadingCopy(segment);
+                return self.log.read_id_copy(cx, segment);
+            }
+            if self.ids.enter_copied(cx, &found.blocks) > 0 {
+                continue;
+            }
             found.blocks.truncate(self.ids.reload.count_max.unwrap_or(BLOCKS_MAX));
             let id = self.log.read(cx, found.blocks.clone());
             let blocks = found.blocks.into_iter().map(|(_, block)| block).collect();
@@ -158,6 +174,18 @@ impl LogServer {
             return;
         }
         self.end_reload(cx);
+    }
+
+    pub(in crate::role) fn handle_id_copy(
+        &mut self,
+        cx: &mut Cx<'_>,
+        bodies: BTreeMap<Version, Bytes>,
+    ) {
+        let Step::ReadingCopy(segment) = core::mem::take(&mut self.ids.reload.step) else {
+            panic!("a reload has read a copy")
+        };
+        self.ids.reload.copy = Some((segment, bodies));
+        self.reload_more(cx);
     }
 
     /// Handles the completion of a reload read.
@@ -228,6 +256,7 @@ impl LogServer {
     fn end_reload(&mut self, cx: &mut Cx<'_>) {
         assert_eq!(self.ids.reload.left(), None, "I16: ids are still to be read");
         self.ids.reload.step = Step::Idle;
+        self.ids.reload.copy = None;
         for (version, body) in core::mem::take(&mut self.ids.reload.behind) {
             self.ids.enter(cx, version, &body);
         }
@@ -240,5 +269,20 @@ impl Ids {
     /// Whether the reload is in progress, so that ids may be missing.
     pub(in crate::role) fn is_reloading(&self) -> bool {
         self.reload.is_going_on()
+    }
+
+    /// Adds the leading blocks that are intact in the segment's copy, and returns their number.
+    fn enter_copied(&mut self, cx: &mut Cx<'_>, blocks: &[(StreamId, BlockRef)]) -> usize {
+        for (count, (_, block)) in blocks.iter().enumerate() {
+            let copied = self.reload.copy.as_mut().and_then(|(_, all)| all.remove(&block.version));
+            let is_intact = |body: &Bytes| {
+                body.len() == block.bytes as usize && crc32c::crc32c(body) == block.checksum
+            };
+            let Some(body) = copied.filter(is_intact) else { return count };
+            cx.mark(Mark::IdsFromCopy);
+            self.enter(cx, block.version, &body);
+            self.reload.after = block.version;
+        }
+        blocks.len()
     }
 }

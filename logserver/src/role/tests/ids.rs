@@ -120,6 +120,53 @@ fn ids_are_read_back_when_the_log_is_opened() {
     }
 }
 
+/// Commits of 8 KB that have the ids from 1 on, in sealed segments.
+fn with_sparse_ids(count: u8) -> Rig {
+    let mut rig = Rig::serving(1);
+    rig.knobs.scrub_bytes_per_second = 0;
+    for id in 1..=count {
+        let blocks = vec![ids_block(&[(0, id, &[(17, 0, 1)])]), (17, 1, body(0, 1, 8000))];
+        rig.push(1, push_of(u64::from(id) - 1, id.into(), blocks));
+        rig.send(proxy(), 1, Announce { known_committed: Version(id.into()) });
+        rig.settle();
+    }
+    rig.crash();
+    rig.settle();
+    rig
+}
+
+#[test]
+fn a_reload_reads_the_ids_and_not_the_records_between_them() {
+    for count in [25, 250] {
+        let mut rig = with_sparse_ids(count);
+        let segment_count = rig.segments().len() as u64;
+        opened(&mut rig);
+        rig.read_bytes = 0;
+        rig.settle();
+        assert_eq!(rig.server.status().ids, u64::from(count));
+        // The last segment is not sealed. The others each cost an index page, the time index and the copy.
+        let bytes_max = rig.knobs.segment_bytes + segment_count * 3 * 4096;
+        assert!(rig.read_bytes <= bytes_max, "{} bytes for {count} ids", rig.read_bytes);
+    }
+}
+
+#[test]
+fn ids_whose_copy_is_damaged_are_read_in_place() {
+    // The first body, the first length, and the end.
+    for at in [Some(20), Some(8), Some(4090), None] {
+        let mut rig = with_sparse_ids(100);
+        let (file, page) = (rig.segments()[0], rig.knobs.segment_bytes / 4096 - 2);
+        assert_eq!(&rig.disk.peek(file, page * 4096, 4096)[4080..4084], b"MRID");
+        match at {
+            Some(at) => rig.disk.flip(file, page * 4096 + at),
+            None => rig.disk.spoil(file, page),
+        }
+        rig.crash();
+        rig.settle();
+        assert_eq!(rig.server.status().ids, 100);
+    }
+}
+
 /// The log is open, and its ids are not read back yet.
 fn opened(rig: &mut Rig) {
     rig.crash();
@@ -187,6 +234,10 @@ fn a_block_of_ids_that_can_not_be_read_is_asked_for_again_and_then_forgotten() {
     let at = bytes.windows(16).position(|window| window == [1; 16]).unwrap() as u64;
     rig.crash();
     rig.disk.flip(file, at);
+    rig.settle();
+    assert_eq!(rig.server.status().ids, 2, "the segment's copy has them");
+    rig.crash();
+    rig.disk.blank(file, rig.knobs.segment_bytes / 4096 - 2);
     rig.settle();
     assert_eq!(rig.server.status().ids, 0);
     assert_eq!(rig.server.status().mends.damaged, 1);
