@@ -62,6 +62,7 @@ pub(super) enum Learned {
 pub(super) struct Cluster {
     links: BTreeMap<NodeId, Link>,
     view: Option<ClusterView>,
+    pub(super) disconnect_count: u64,
     /// The proxy in use.
     proxy: Option<Endpoint>,
     /// A proxy that failed or did not respond. It is picked again only if no other is connected.
@@ -121,6 +122,7 @@ impl Cluster {
         if self.links.get(&peer.node).is_none_or(|link| link.peer != peer) {
             return Vec::new();
         }
+        self.disconnect_count += 1;
         let link = self.links.remove(&peer.node);
         link.map(|link| link.outstanding().collect()).unwrap_or_default()
     }

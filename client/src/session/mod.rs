@@ -166,6 +166,13 @@ impl Session {
         self.cluster.view()
     }
 
+    /// Rises with each sign that a node may have failed: a lost connection or a new epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disruption_count(&self) -> u64 {
+        self.cluster.disconnect_count + self.cluster.epoch().0
+    }
+
     /// Whether a commit could be sent now.
     #[must_use]
     pub fn is_serving(&self) -> bool {

@@ -258,10 +258,13 @@ async fn publish_status(server: &Server, report: &watch::Sender<status::Kafka>) 
             .collect();
         groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
         groups.truncate(GROUPS_REPORTED_MAX);
+        let (budget, budget_used_percent) = server.gateway.fullest_budget();
         report.send_replace(status::Kafka {
             connections: server.options.connections_max - server.connections.available_permits(),
             brokers: server.gateway.broker_count(),
             state_bytes: server.gateway.state_bytes(),
+            fullest_budget: budget.to_owned(),
+            budget_used_percent,
             groups,
             last_error,
         });

@@ -1,13 +1,17 @@
 //! The list of live gateways, and which of them leads a partition or coordinates a group.
 //!
-//! Each gateway has a row. While there are several, each rewrites its row every tick, and deletes the row of
-//! one that has missed [`MISSED_MAX`] of these heartbeats. Only commits count, so an outage of the cluster
-//! removes nobody. A gateway that was removed by mistake returns with its next heartbeat.
+//! Each gateway has a row, and a *heartbeat* rewrites it. A gateway that has a reason to doubt the others
+//! sends a *probe* every tick, until each of them has sent a later heartbeat. It deletes the row of one that
+//! has missed [`MISSED_MAX`] probes. Only commits count, so an outage of the cluster removes nobody. A
+//! gateway that was removed by mistake returns at its next tick.
+//!
+//! A heartbeat is a probe unless it is marked as a reply. So a gateway of release 0.3.0, which sends and
+//! expects one every tick, gets them.
 //!
 //! A removed broker loses its partitions and groups at once, but stays in Metadata as long as on Kafka.
 //! librdkafka can hang when a coordinator that it waits for vanishes from the list.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -23,6 +27,10 @@ const MISSED_MAX: u32 = 5;
 const MISSED_SUSPECT: u32 = 2;
 /// A gateway that is alone only refreshes its state, once in this many ticks.
 const IDLE_TICKS: u32 = 2;
+/// Without another reason, a probe follows the last heartbeat after one to two times so many ticks.
+const QUIET_TICKS: u32 = 100;
+/// A client that asks for the brokers may have lost one. That starts a probe after so many quiet ticks.
+const ASKED_TICKS: u32 = 10;
 /// Kafka's `broker.session.timeout.ms`.
 const LISTED_TICKS: u32 = 90;
 /// On a full disk, one heartbeat in this many uses the reserve.
@@ -30,10 +38,21 @@ const FULL_DISK_TICKS: u64 = 20;
 
 #[derive(Default)]
 pub(crate) struct Liveness {
-    /// For each other broker: its last heartbeat, and how many this gateway has committed since.
-    heartbeats: RefCell<BTreeMap<i32, (Position, u32)>>,
+    probe: Cell<Probe>,
+    /// Whether a client has asked for the brokers since the last probe began.
+    is_asked: Cell<bool>,
     /// Each broker's last removal, and when this gateway noticed it.
     removals: RefCell<BTreeMap<i32, (Version, Time)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Probe {
+    #[default]
+    Due,
+    /// The first probe, and how many have committed since.
+    Sent(Position, u32),
+    /// With the time of this gateway's last heartbeat.
+    Answered(Time),
 }
 
 /// The live brokers by id; never empty.
@@ -41,7 +60,21 @@ pub(crate) struct Brokers(pub(crate) BTreeMap<i32, BrokerRow>);
 
 impl Gateway {
     pub(crate) async fn run_heartbeats(self: Rc<Self>) {
+        // At random, so that one gateway's probe serves for all.
+        let quiet_ticks = QUIET_TICKS + self.runtime.random() as u32 % QUIET_TICKS;
+        let mut disruptions = Ok(0);
         for count in 0_u64.. {
+            if let Probe::Answered(at) = self.liveness.probe.get() {
+                let ticks = if self.liveness.is_asked.get() { ASKED_TICKS } else { quiet_ticks };
+                let current = self.session.with(|session, _| session.disruption_count()).await;
+                if current != disruptions
+                    || self.runtime.now().since(at) >= self.config.tick * ticks
+                {
+                    disruptions = current;
+                    self.liveness.is_asked.set(false);
+                    self.liveness.probe.set(Probe::Due);
+                }
+            }
             let priority = if count % FULL_DISK_TICKS == 0 {
                 Priority::Coordination
             } else {
@@ -53,7 +86,7 @@ impl Gateway {
                 self.is_disk_full.set(is_full);
                 if let Some(error) = failure {
                     tracing::debug!("the Kafka gateway's heartbeat failed: {error}");
-                    self.liveness.heartbeats.take();
+                    self.liveness.probe.set(Probe::Due);
                 }
             }
             self.liveness.note_removals(&self.store.state(), self.runtime.now());
@@ -97,6 +130,7 @@ impl Gateway {
     /// Refreshes the state, and avoids naming a broker that is about to be removed: some clients retry only
     /// a few times.
     pub(crate) async fn refresh_brokers(&self) -> Result<()> {
+        self.liveness.is_asked.set(true);
         self.store.refresh().await?;
         for _ in 0..2 * MISSED_MAX {
             if self.liveness.missed(&self.store.state(), MISSED_SUSPECT).is_empty() {
@@ -107,26 +141,44 @@ impl Gateway {
         Ok(())
     }
 
+    /// Refreshes the state, and commits a probe or a reply if one is needed.
     async fn commit_heartbeat(&self, priority: Priority) -> Result<()> {
-        let (me, address) = (self.config.broker_id, self.address());
-        let heartbeat = self.store.transact(|state, changes| {
-            if state.brokers.len() == 1
-                && state.brokers.get(&me).is_some_and(|own| own.row == address)
-            {
-                return Ok(Vec::new());
-            }
-            changes.priority = priority;
-            changes.transaction.at_most_once();
-            changes.put(&state.brokers, &me, &address)?;
+        let (me, probe) = (self.config.broker_id, self.liveness.probe.get());
+        let heartbeat = self.store.commit(None, |state, changes| {
+            let is_probing = match probe {
+                Probe::Due => state.brokers.keys().any(|id| *id != me),
+                _ => !self.liveness.missed(state, 0).is_empty(),
+            };
             let dead = self.liveness.missed(state, MISSED_MAX);
-            dead.iter().try_for_each(|id| changes.delete::<BrokerRow>(id))?;
-            Ok(dead)
+            if is_probing || self.owes_heartbeat(state) {
+                changes.priority = priority;
+                changes.transaction.at_most_once();
+                changes.put_broker(me, &self.address(), !is_probing)?;
+                dead.iter().try_for_each(|id| changes.delete::<BrokerRow>(id))?;
+            }
+            Ok((is_probing, dead))
         });
-        for broker in heartbeat.await? {
+        let ((is_probing, dead), committed) = heartbeat.await?;
+        for broker in dead {
             tracing::info!(broker, "removed a Kafka broker that stopped sending heartbeats");
         }
-        self.liveness.count(&self.store.state(), me);
+        let position = committed.map(|committed| committed.position);
+        if let Some(position) = position {
+            self.store.reach(position.version).await?;
+        }
+        self.liveness.probe.set(match (probe, position) {
+            (Probe::Due, Some(first)) if is_probing => Probe::Sent(first, 0),
+            (Probe::Sent(first, count), _) if is_probing => Probe::Sent(first, count + 1),
+            (Probe::Answered(_), None) => probe,
+            _ => Probe::Answered(self.runtime.now()),
+        });
         Ok(())
+    }
+
+    /// Whether this gateway's row is missing, wrong, or older than a probe.
+    fn owes_heartbeat(&self, state: &State) -> bool {
+        let own = state.brokers.get(&self.config.broker_id);
+        own.is_none_or(|own| own.row != self.address() || Some(own.position) < state.last_probe)
     }
 
     fn address(&self) -> BrokerRow {
@@ -175,21 +227,12 @@ impl Liveness {
         }
     }
 
-    fn count(&self, state: &State, me: i32) {
-        let before = self.heartbeats.take();
-        for (id, stored) in state.brokers.iter().filter(|(id, _)| **id != me) {
-            let unchanged = before.get(id).filter(|(position, _)| *position == stored.position);
-            self.heartbeats
-                .borrow_mut()
-                .insert(*id, (stored.position, unchanged.map_or(0, |(_, count)| count + 1)));
-        }
-    }
-
+    /// The brokers that have missed the first probe and `count_min` more.
     fn missed(&self, state: &State, count_min: u32) -> Vec<i32> {
-        let has_missed = |(id, (position, count)): (&i32, &(Position, u32))| {
-            (*count >= count_min && state.brokers.get(id)?.position == *position).then_some(*id)
-        };
-        self.heartbeats.borrow().iter().filter_map(has_missed).collect()
+        let Probe::Sent(first, count) = self.probe.get() else { return Vec::new() };
+        let silent =
+            state.brokers.iter().filter(|(_, of)| count >= count_min && of.position < first);
+        silent.map(|(id, _)| *id).collect()
     }
 }
 

@@ -115,7 +115,14 @@ impl Gateway {
     /// An estimate of the memory that topics, producers, groups and offsets take.
     #[must_use]
     pub fn state_bytes(&self) -> usize {
-        self.store.state().bytes
+        self.store.state().usage.total_bytes()
+    }
+
+    /// The name of the state's fullest budget, and the percentage of it that is used.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fullest_budget(&self) -> (&'static str, u64) {
+        self.store.state().usage.fullest()
     }
 }
 

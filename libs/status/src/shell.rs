@@ -110,6 +110,8 @@ objects! {
         connections: usize,
         brokers: usize,
         state_bytes: usize,
+        fullest_budget: String [summary],
+        budget_used_percent: u64 [summary],
         groups: Vec<Group> [summary],
         last_error: Option<String>,
     }

@@ -44,6 +44,33 @@ fn a_transactional_id_and_its_producer_expire_only_after_the_transaction() {
 }
 
 #[test]
+fn idle_brokers_fall_silent_and_still_remove_one_that_has_stopped() {
+    let (_directory, node) = start_node();
+    let start = |id| {
+        start_gateway(&node, |config| {
+            (config.broker_id, config.tick) = (id, Duration::from_millis(40))
+        })
+    };
+    let [(first, _), (second, _)] = [1, 2].map(start);
+    let brokers = || serde_json::to_value(first.status()).unwrap()["brokers"].clone();
+    wait_until(|| brokers() == 2);
+    tests::run(async {
+        let client = node.client().await;
+        let state = client.find_stream(kafka::STATE_STREAM).await.unwrap().unwrap();
+        let end = async || client.describe_streams([state]).await.unwrap()[0].next_offset;
+        tests::eventually("fifty ticks without a heartbeat", async || {
+            let before = end().await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            end().await == before
+        })
+        .await;
+    });
+    assert_eq!(brokers(), 2);
+    drop(second);
+    wait_until(|| brokers() == 1);
+}
+
+#[test]
 fn a_removed_broker_refuses_requests_that_may_predate_its_removal() {
     let (_directory, node) = start_node();
     let (_silent, address) = start_gateway(&node, |config| config.tick = Duration::from_hours(1));

@@ -12,6 +12,7 @@ pub(super) const DISK_FULL: &str = "disk_full";
 pub(super) const POLICY_DIFFERS: &str = "policy_differs";
 /// Problems in one status; the most severe are kept.
 const PROBLEMS_MAX: usize = 100;
+const BUDGET_WARNING_PERCENT: u64 = 80;
 /// A node has found its archive this long after its start.
 const ARCHIVE_START_MS: u64 = 10_000;
 /// A certificate is a problem from this long before it expires.
@@ -33,6 +34,7 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     found.check_policies();
     found.check_leader();
     found.check_cursors();
+    found.check_kafka_state();
     found.check_configuration();
     found.all.sort_by_key(|problem| problem.level);
     found.all.truncate(PROBLEMS_MAX);
@@ -313,6 +315,19 @@ impl Problems<'_> {
             let what = format!("cursors that retain data after their lease expired: {count}");
             let action = "Restart their consumers or drop them; see `millrace cursor list`.";
             self.add(Level::Warning, "cursors_overdue", what, action);
+        }
+    }
+
+    fn check_kafka_state(&mut self) {
+        let gateways = self.cluster.live().filter_map(|node| node.kafka.as_ref());
+        let fullest = gateways.map(|of| (of.budget_used_percent, &of.fullest_budget)).max();
+        if let Some((percent @ BUDGET_WARNING_PERCENT.., budget)) = fullest {
+            let what = format!(
+                "Kafka {budget} use {percent} % of their budget; at 100 %, new ones are refused"
+            );
+            let action =
+                "Delete unused groups and topics, and reuse group ids and transactional ids.";
+            self.add(Level::Warning, "kafka_state_large", what, action);
         }
     }
 

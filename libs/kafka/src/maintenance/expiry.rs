@@ -1,7 +1,7 @@
 //! Removes the rows of deleted streams, and of idle producers, transactional ids and groups.
 //!
 //! A wall-clock jump before a recovery makes versions jump too, so only measured ages prove that a row is
-//! old. They count from this gateway's start.
+//! old.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -11,12 +11,12 @@ use common::ages::VersionAges;
 
 use crate::Gateway;
 use crate::error::Result;
-use crate::state::rows::{GroupRow, Phase, Row};
-use crate::state::{STATE_BYTES_MAX, State, Stored, Table};
+use crate::state::rows::{GroupRow, Phase, ProducerRow, Row};
+use crate::state::{BUDGET_BYTES, State, Stored, Table};
 
-/// While the state is over half its limit. Well above the time for which clients retry by default.
+/// While producers use over half their budget. Well above the time for which clients retry by default.
 const PRODUCER_EXPIRATION_SHORT: Duration = Duration::from_mins(30);
-/// While the state is over half its limit.
+/// While producers use over half their budget.
 const TRANSACTIONAL_ID_EXPIRATION_SHORT: Duration = Duration::from_hours(24);
 /// For a group without members or commits, and its offsets.
 const GROUP_RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -33,7 +33,7 @@ impl Gateway {
     }
 
     async fn expire_producers(&self, ages: &VersionAges) -> Result<()> {
-        let is_crowded = self.state_bytes() > STATE_BYTES_MAX / 2;
+        let is_crowded = self.store.state().usage.bytes::<ProducerRow>() > BUDGET_BYTES / 2;
         let older_than =
             |age: Duration, short| ages.older_than(if is_crowded { age.min(short) } else { age });
 

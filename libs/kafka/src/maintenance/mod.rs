@@ -48,7 +48,7 @@ impl Gateway {
     }
 
     async fn run_cleanup(&self) {
-        let (mut trimmed, mut ages) = (BTreeMap::new(), VersionAges::default());
+        let (mut trimmed, mut ages) = (BTreeMap::new(), self.config.ages.clone());
         for pass in 0_u64.. {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
             self.cursors.expire(self.runtime.now());

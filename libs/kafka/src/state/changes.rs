@@ -9,11 +9,10 @@ use common::record::Record;
 use common::retention::managed;
 
 use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
-use super::{OFFSETS_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER};
+use super::{
+    BUDGET_BYTES, OFFSETS_HEADER, REPLY_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER, Usage,
+};
 use crate::error::{Kafka, Result, fail};
-
-/// Beyond this size, rows can only be deleted or rewritten without much growth.
-pub(crate) const STATE_BYTES_MAX: usize = 256 << 20;
 
 /// Whether a commit may use the segments that a full disk reserves. Those must last until retention is
 /// shortened, so each priority has a limit.
@@ -44,10 +43,12 @@ pub(crate) struct Changes {
     /// Set by a TxnOffsetCommit.
     pub(crate) has_pending_offsets: bool,
     pub(crate) priority: Priority,
+    /// The earlier attempts that have lost to another commit.
+    pub(crate) conflict_count: u32,
     /// Set for the second attempt on a full disk.
     uses_reserve: bool,
     stream: Option<StreamId>,
-    is_full: bool,
+    usage: Usage,
     appended: BTreeSet<StreamId>,
 }
 
@@ -55,15 +56,15 @@ impl Changes {
     pub(super) fn new(state: &State, uses_reserve: bool) -> Self {
         let mut transaction = Transaction::new();
         transaction.read_version(state.through);
-        let is_full = state.bytes > STATE_BYTES_MAX;
         Self {
             transaction,
             needs_fresh_state: false,
             has_pending_offsets: false,
             priority: Priority::Ordinary,
+            conflict_count: 0,
             uses_reserve,
             stream: state.stream,
-            is_full,
+            usage: state.usage,
             appended: BTreeSet::new(),
         }
     }
@@ -82,22 +83,35 @@ impl Changes {
 
     pub(crate) fn put<R: Row>(&mut self, table: &Table<R>, key: &R::Key, row: &R) -> Result<()> {
         let value = encode(FORMAT, row);
-        if self.is_full
-            && R::KIND != BrokerRow::KIND
-            && table.get(key).is_none_or(|old| old.bytes < value.len())
-        {
-            let message = format!(
-                "the gateway's state exceeds {STATE_BYTES_MAX} bytes; delete unused groups"
-            );
-            return fail(Kafka::PolicyViolation, message);
-        }
+        self.check_budget(table, key, row)?;
         let mut record = Record::put(self.write::<R>(key)?, value);
         if self.has_pending_offsets && R::KIND == TransactionRow::KIND {
             record.headers.push((OFFSETS_HEADER.into(), Bytes::new()));
         }
-        if R::KIND == BrokerRow::KIND {
-            record.headers.push((UPGRADED_HEADER.into(), Bytes::new()));
+        self.record(record)
+    }
+
+    /// Refuses a new or larger row while its budget is used up.
+    pub(crate) fn check_budget<R: Row>(
+        &self,
+        table: &Table<R>,
+        key: &R::Key,
+        row: &R,
+    ) -> Result<()> {
+        if self.usage.bytes::<R>() > BUDGET_BYTES
+            && table.get(key).is_none_or(|old| old.bytes < encode(FORMAT, row).len())
+        {
+            let message =
+                format!("{} exceed their budget of {BUDGET_BYTES} bytes", Usage::name::<R>());
+            return fail(Kafka::PolicyViolation, message);
         }
+        Ok(())
+    }
+
+    pub(crate) fn put_broker(&mut self, id: i32, row: &BrokerRow, is_reply: bool) -> Result<()> {
+        let mut record = Record::put(self.write::<BrokerRow>(&id)?, encode(FORMAT, row));
+        record.headers.push((UPGRADED_HEADER.into(), Bytes::new()));
+        record.headers.extend(is_reply.then(|| (REPLY_HEADER.into(), Bytes::new())));
         self.record(record)
     }
 
@@ -127,9 +141,9 @@ impl Changes {
         self.transaction.append_encoded(stream, records);
     }
 
-    /// For work that was promised before the state became full.
-    pub(crate) const fn allow_growth(&mut self) {
-        self.is_full = false;
+    /// For work that was promised before its budget was used up.
+    pub(crate) fn allow_growth(&mut self) {
+        self.usage = Usage::default();
     }
 
     pub(crate) fn delete<R: Row>(&mut self, key: &R::Key) -> Result<()> {

@@ -3,6 +3,7 @@
 mod changes;
 pub(crate) mod rows;
 mod store;
+mod usage;
 
 use core::cell::OnceCell;
 use core::time::Duration;
@@ -14,12 +15,13 @@ use common::record::{Op, RecordRef, records};
 use common::retention::is_managed;
 use common::{Code, Position, StreamId, Version, WallTime};
 
-pub(crate) use self::changes::{Changes, Priority, STATE_BYTES_MAX};
+pub(crate) use self::changes::{Changes, Priority};
 use self::rows::{
     BrokerRow, CodecRow, ConsumerGroupRow, ConsumerRow, FORMAT, GroupConfigRow, GroupRow,
     OffsetRow, Phase, ProducerRow, Row, StartRow, Status, TopicRow, TransactionRow,
 };
 pub(crate) use self::store::{READ_TIMEOUT, Store};
+pub(crate) use self::usage::{BUDGET_BYTES, Usage};
 
 /// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
 pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
@@ -27,6 +29,8 @@ pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
 const OFFSETS_HEADER: &str = "offsets";
 /// Sets [`BrokerRow::is_upgraded`].
 const UPGRADED_HEADER: &str = "upgraded";
+/// Marks a broker's heartbeat that needs no reply.
+const REPLY_HEADER: &str = "reply";
 /// Covers what the log stores for a commit beside its records.
 const COMMIT_OVERHEAD_BYTES: u64 = 512;
 /// Memory of a row beside its encoded size, roughly.
@@ -63,8 +67,9 @@ pub(crate) struct State {
     pub(crate) removals: BTreeMap<i32, (Version, Option<BrokerRow>)>,
     /// Removals through this version are unknown, because the state began with a snapshot.
     snapshot_through: Version,
-    /// An estimate of the rows' memory.
-    pub(crate) bytes: usize,
+    /// The latest heartbeat to which all brokers must reply.
+    pub(crate) last_probe: Option<Position>,
+    pub(crate) usage: Usage,
 }
 
 #[derive(Debug)]
@@ -108,21 +113,21 @@ impl State {
                 self.catalog.apply(&record.share(&run.encoded))?;
                 continue;
             }
-            let bytes = &mut self.bytes;
+            let usage = &mut self.usage;
             let applied = match record.key.first().copied() {
                 Some(BrokerRow::KIND) => self.apply_broker(run, &record),
-                Some(TopicRow::KIND) => apply(&mut self.topics, bytes, run, &record),
-                Some(StartRow::KIND) => apply(&mut self.starts, bytes, run, &record),
-                Some(ProducerRow::KIND) => apply(&mut self.producers, bytes, run, &record),
+                Some(TopicRow::KIND) => apply(&mut self.topics, usage, run, &record),
+                Some(StartRow::KIND) => apply(&mut self.starts, usage, run, &record),
+                Some(ProducerRow::KIND) => apply(&mut self.producers, usage, run, &record),
                 Some(GroupRow::KIND) => self.apply_group(run, &record),
-                Some(OffsetRow::KIND) => apply(&mut self.offsets, bytes, run, &record),
+                Some(OffsetRow::KIND) => apply(&mut self.offsets, usage, run, &record),
                 Some(TransactionRow::KIND) => self.apply_transaction(run, &record),
-                Some(CodecRow::KIND) => apply(&mut self.codecs, bytes, run, &record),
+                Some(CodecRow::KIND) => apply(&mut self.codecs, usage, run, &record),
                 Some(ConsumerGroupRow::KIND) => {
-                    apply(&mut self.consumer_groups, bytes, run, &record)
+                    apply(&mut self.consumer_groups, usage, run, &record)
                 }
-                Some(ConsumerRow::KIND) => apply(&mut self.consumers, bytes, run, &record),
-                Some(GroupConfigRow::KIND) => apply(&mut self.group_configs, bytes, run, &record),
+                Some(ConsumerRow::KIND) => apply(&mut self.consumers, usage, run, &record),
+                Some(GroupConfigRow::KIND) => apply(&mut self.group_configs, usage, run, &record),
                 // A later release may add kinds.
                 _ => Some(()),
             };
@@ -141,9 +146,12 @@ impl State {
             self.removals
                 .insert(id, (run.position.version, self.brokers.get(&id).map(|of| of.row.clone())));
         }
-        apply(&mut self.brokers, &mut self.bytes, run, record)?;
+        apply(&mut self.brokers, &mut self.usage, run, record)?;
         if let Some(Stored { row, .. }) = self.brokers.get_mut(&id) {
             row.is_upgraded = record.headers().any(|(name, _)| name == UPGRADED_HEADER.as_bytes());
+            if record.headers().all(|(name, _)| name != REPLY_HEADER.as_bytes()) {
+                self.last_probe = self.last_probe.max(Some(run.position));
+            }
         }
         Some(())
     }
@@ -152,7 +160,7 @@ impl State {
         let name: String = postcard::from_bytes(&record.key[1..]).ok()?;
         let had_members =
             self.groups.get(&name).is_some_and(|group| group.row.phase != Phase::Empty);
-        apply(&mut self.groups, &mut self.bytes, run, record)?;
+        apply(&mut self.groups, &mut self.usage, run, record)?;
         match (self.groups.get(&name).map(|group| group.row.phase), had_members) {
             // An operator's reset may replace the members' offsets. librdkafka would not retry it.
             (Some(Phase::CompletingRebalance), _) | (Some(Phase::Empty), true) => {
@@ -168,7 +176,7 @@ impl State {
         let id: String = postcard::from_bytes(&record.key[1..]).ok()?;
         let old = self.transactions.get(&id).map(|old| (old.row.status, old.row.history));
         let (old_status, mut history) = old.unwrap_or_default();
-        apply(&mut self.transactions, &mut self.bytes, run, record)?;
+        apply(&mut self.transactions, &mut self.usage, run, record)?;
         if let Some(Stored { row, .. }) = self.transactions.get_mut(&id) {
             let has_ended = !row.is_open() && row.status != old_status;
             if has_ended {
@@ -196,11 +204,12 @@ impl State {
 
 fn apply<R: Row>(
     table: &mut Table<R>,
-    total_bytes: &mut usize,
+    usage: &mut Usage,
     run: &RecordRun,
     record: &RecordRef<'_>,
 ) -> Option<()> {
     let key = postcard::from_bytes(&record.key[1..]).ok()?;
+    let total_bytes = usage.bytes_mut::<R>();
     let old = if record.op == Op::Delete {
         table.remove(&key)
     } else {

@@ -301,10 +301,10 @@ impl Gateway {
         let results = all.map(|(topic, of)| {
             let (stream, _) = state.partition(topic, of.partition_index)?;
             let metadata = of.committed_metadata.as_ref();
-            pending.insert(
-                stream.0,
-                OffsetRow::new(of.committed_offset, of.committed_leader_epoch, metadata)?,
-            );
+            let offset = OffsetRow::new(of.committed_offset, of.committed_leader_epoch, metadata)?;
+            // The commit of the transaction cannot refuse it.
+            changes.check_budget(&state.offsets, &(group.clone(), stream.0), &offset)?;
+            pending.insert(stream.0, offset);
             Ok(())
         });
         Ok(results.collect())
