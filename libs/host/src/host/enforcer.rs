@@ -1,7 +1,7 @@
 //! Enforces retention: a client of the node itself, on a thread of its own.
 //!
 //! ```text
-//!  each PASS   list the ledger --> for each stream with a cursor or a policy: enforce, IN_FLIGHT at a time
+//!  each PASS   list the ledger --> for each stream that is due: enforce, IN_FLIGHT at a time
 //!              node of the first proxy: does it       others: only look, for the alarm of the overdue
 //!              at the end: purge deleted streams, tidy the ledger
 //!
@@ -33,6 +33,7 @@ use tokio::task::spawn_local;
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
 use super::config::Config;
+use super::due::due_streams;
 use super::groups::Groups;
 use super::purge::Purge;
 use super::service::Service;
@@ -41,8 +42,10 @@ use crate::clock::elapsed_ms;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
-/// Streams that are enforced at once.
-pub(super) const IN_FLIGHT: usize = 16;
+/// Streams that are enforced at once. Their floors share versions, and their trims share meta writes.
+pub(super) const IN_FLIGHT: usize = 256;
+/// Streams in one `Describe` request.
+const DESCRIBED_MAX: u64 = 1024;
 /// Overdue cursors that the report names.
 const OVERDUE_NAMED_MAX: usize = 100;
 /// Steps of tidying the ledger in one pass, at most.
@@ -61,6 +64,7 @@ struct Passes {
     ages: AgesFile,
     audit: AuditRetention,
     purge: Purge,
+    described_max: usize,
     /// The ledger could be read since.
     served_since: Instant,
     /// The floors that were enforced, by stream.
@@ -84,6 +88,7 @@ struct Report {
 
 impl Enforcer {
     pub(super) fn new(node: NodeId, config: &Config, ages: AgesFile, cluster: OwnClient) -> Self {
+        let described_max = config.knobs.pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
         let passes = Passes {
             node,
             cluster,
@@ -91,7 +96,8 @@ impl Enforcer {
             compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
             ages,
             audit: AuditRetention::new(node, &config.knobs),
-            purge: Purge::new(config.knobs.pull_streams_max),
+            purge: Purge::new(described_max),
+            described_max,
             served_since: Instant::now(),
             carried_out: BTreeMap::new(),
             duty: watch::Sender::new(None),
@@ -189,12 +195,9 @@ impl Passes {
         });
         let mut failed = None;
         if enforces {
-            // A floor that somebody has left behind is carried out once.
-            let is_due = |(stream, retention): &&(StreamId, Retention)| {
-                let carried_out = self.carried_out.get(stream);
-                is_held(retention) || carried_out.is_none_or(|through| *through < retention.floor)
-            };
-            let due: Vec<StreamId> = all.iter().filter(is_due).map(|(stream, _)| *stream).collect();
+            let due =
+                due_streams(client, &all, &self.carried_out, &self.ages.ages(), self.described_max)
+                    .await;
             let passed = groups.passed(client, &all).await;
             // Policies are enforced even if the groups' offsets are unknown.
             let known = passed.as_ref().ok();

@@ -11,6 +11,7 @@ mod config;
 mod credentials;
 mod directory;
 mod disk;
+mod due;
 mod enforcer;
 mod expiry;
 mod gateway;

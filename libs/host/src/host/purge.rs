@@ -13,13 +13,12 @@ use tokio::task::JoinSet;
 
 use super::enforcer::{IN_FLIGHT, is_held};
 
-/// Streams per `Describe` request, and purged streams that one pass checks again.
-const DESCRIBED_MAX: u64 = 1024;
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
 const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 
 /// State between passes.
 pub(super) struct Purge {
+    /// Streams per `Describe` request, and purged streams that one pass checks again.
     described_max: usize,
     purged: BTreeSet<StreamId>,
     /// A write admitted before a deletion can commit after the purge, so streams are rechecked in turn.
@@ -27,8 +26,7 @@ pub(super) struct Purge {
 }
 
 impl Purge {
-    pub(super) fn new(pull_streams_max: u64) -> Self {
-        let described_max = pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
+    pub(super) const fn new(described_max: usize) -> Self {
         Self { described_max, purged: BTreeSet::new(), recheck_from: StreamId::ZERO }
     }
 
