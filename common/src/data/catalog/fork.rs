@@ -23,7 +23,7 @@ use crate::{
 const HEADER: &str = "millrace.fork";
 const FORMAT: u8 = 2;
 /// Stream ids to skip, because the abandoned history may have used them.
-const STREAM_MARGIN: u64 = 1000;
+const STREAM_MARGIN: u64 = 1 << 24;
 
 /// A shift follows the clock, because a count would repeat when the same backup is restored again. From
 /// 2026-01-01 on, it stays exact in JavaScript's numbers for 28 years.

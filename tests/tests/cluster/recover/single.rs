@@ -172,7 +172,7 @@ fn lost_catalog_entries_keep_their_streams_and_ids() {
     assert_eq!(pulled(node.cli(&["pull", "recovered-16"])), ORDERS);
     assert_eq!(pulled(node.cli(&["pull", "users"])), ["0:ada"]);
     let created = run(async { node.client().await.create_stream("orders").await });
-    assert_eq!(created.unwrap(), StreamId(1020), "ids that left no trace are skipped");
+    assert_eq!(created.unwrap(), StreamId(20 + (1 << 24)), "ids that left no trace are skipped");
 }
 
 #[test]
