@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
+use common::internal::Selector;
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
 use common::retention::{Ledger, Policy, Retention};
@@ -163,13 +164,23 @@ impl SessionHandle {
         expect_response!(response.await?, Response::Resolved)
     }
 
-    /// Reads the catalog, with every change that was acknowledged before this call.
+    /// A catalog that has every change of the selected streams that was acknowledged before this call. It may
+    /// lack any other stream.
+    #[doc(hidden)]
+    pub async fn look_up(&self, selectors: Vec<Selector>) -> Result<Catalog, Error> {
+        match self.request(|session, cx, call| session.look_up(cx, call, selectors)).await? {
+            Response::Catalog(excerpt) => Ok(excerpt.to_catalog()),
+            _ => self.with(|session, _| session.known_catalog().clone()).await,
+        }
+    }
+
+    /// Reads the catalog, with every change that was acknowledged before this call. The first call pulls all
+    /// of it, and the session then keeps it in memory.
     pub async fn catalog<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Catalog) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        // Any lookup brings the session's catalog up to date.
-        self.find_stream(String::new()).await?;
+        self.request(Session::replicate_catalog).await?;
         self.with(|session, _| read(session.known_catalog())).await
     }
 
@@ -184,13 +195,12 @@ impl SessionHandle {
 
     /// Fails with [`Code::UnknownStream`] if one of these streams has been deleted.
     pub async fn check_not_deleted(&self, streams: Vec<StreamId>) -> Result<(), Error> {
-        let check = move |catalog: &Catalog| {
-            let Some(stream) = streams.iter().find(|id| catalog.is_deleted(**id)) else {
-                return Ok(());
-            };
-            Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted")))
+        let selectors = streams.iter().copied().map(Selector::Deleted).collect();
+        let catalog = self.look_up(selectors).await?;
+        let Some(stream) = streams.iter().find(|id| catalog.is_deleted(**id)) else {
+            return Ok(());
         };
-        self.catalog(check).await?
+        Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted")))
     }
 
     /// Fails with [`Code::UnknownStream`] if a deleted stream had the name of one of these, and records after
@@ -203,14 +213,13 @@ impl SessionHandle {
         if after == Version::ZERO {
             return Ok(());
         }
-        let former = move |catalog: &Catalog| {
-            let names = BTreeSet::from_iter(streams.iter().filter_map(|id| catalog.name(*id)));
-            let former = catalog.deleted().filter(|(name, _)| names.contains(name));
-            Vec::from_iter(former.map(|(name, id)| (name.to_owned(), id)))
-        };
+        let selectors = streams.iter().copied().map(Selector::Predecessors).collect();
+        let catalog = self.look_up(selectors).await?;
+        let former = BTreeSet::from_iter(streams.iter().flat_map(|id| catalog.predecessors(*id)));
         // Newest first: an older stream of a name has only older records.
         let mut checked = BTreeSet::new();
-        for (name, id) in self.catalog(former).await?.into_iter().rev() {
+        for id in former.into_iter().rev() {
+            let name = catalog.deleted_name(id).unwrap_or_default();
             if checked.contains(&name) {
                 continue;
             }
@@ -233,16 +242,14 @@ impl SessionHandle {
 
     /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.
     pub async fn find_of_kind(&self, name: String, kind: Kind) -> Result<Option<StreamId>, Error> {
-        let find = move |catalog: &Catalog| {
-            let stream = catalog.find(&name);
-            match stream.and_then(|stream| catalog.kind(stream)) {
-                Some(found) if found != kind => {
-                    Err(Error::new(Code::WrongKind, format!("{name:?} is {found}, not {kind}")))
-                }
-                _ => Ok(stream),
+        let catalog = self.look_up(vec![Selector::Name(name.clone())]).await?;
+        let stream = catalog.find(&name);
+        match stream.and_then(|stream| catalog.kind(stream)) {
+            Some(found) if found != kind => {
+                Err(Error::new(Code::WrongKind, format!("{name:?} is {found}, not {kind}")))
             }
-        };
-        self.catalog(find).await?
+            _ => Ok(stream),
+        }
     }
 
     /// See [`Session::create_stream_of_kind`].
@@ -282,9 +289,10 @@ impl SessionHandle {
         compression: Compression,
     ) -> Result<(), Error> {
         let version = self.read_version().await?;
-        let change = self.catalog(move |catalog| catalog.compression_change(stream, compression));
+        let change =
+            self.look_up(vec![Selector::Id(stream)]).await?.compression_change(stream, compression);
         let unknown = || Error::new(Code::UnknownStream, format!("stream {stream} does not exist"));
-        let record = change.await?.ok_or_else(unknown)?.to_record();
+        let record = change.ok_or_else(unknown)?.to_record();
         let mut transaction = Transaction::new();
         transaction.read_version(version).record(StreamId::CATALOG, &record);
         match self.commit(transaction).await {

@@ -1,7 +1,7 @@
 //! Released names and types that cannot change, as adapters over the internal ones.
 
 use bytes::Bytes;
-use common::message::{ClusterView, Message, Rows, StreamState};
+use common::message::{ClusterView, Message, StreamState};
 use common::retention::{Cursor, Retention};
 use common::wire::{self, Envelope};
 use common::{
@@ -131,7 +131,8 @@ macro_rules! conversions {
                 Response::MemberChanged => Answer::MemberChanged,
                 Response::Retained => Answer::Retained,
                 Response::Status(json) => Answer::Status(json),
-                Response::Rows(rows) => Answer::Status(encode_rows(rows)),
+                Response::Rows(rows) => Answer::Status(encode(Message::Rows(rows))),
+                Response::Catalog(excerpt) => Answer::Status(encode(Message::CatalogExcerpt(excerpt))),
             }
         }
 
@@ -141,7 +142,7 @@ macro_rules! conversions {
                 Answer::Located { through, next_offset } => Response::Located { through, next_offset },
                 Answer::MemberChanged => Response::MemberChanged,
                 Answer::Retained => Response::Retained,
-                Answer::Status(text) => decode_rows(&text).map_or(Response::Status(text), Response::Rows),
+                Answer::Status(text) => decode(&text).unwrap_or(Response::Status(text)),
             }
         }
     };
@@ -152,19 +153,18 @@ conversions! {
     Enforced
 }
 
-fn encode_rows(rows: Rows) -> String {
+fn encode(message: Message) -> String {
     let nobody = FRAME_PEER.endpoint(Role::Client);
-    let envelope =
-        Envelope { from: nobody, to: nobody, epoch: Epoch::ZERO, message: Message::Rows(rows) };
+    let envelope = Envelope { from: nobody, to: nobody, epoch: Epoch::ZERO, message };
     let frame = wire::encode(&envelope).to_bytes();
     [FRAME_PREFIX].into_iter().chain(frame.into_iter().map(char::from)).collect()
 }
 
-fn decode_rows(text: &str) -> Option<Rows> {
+fn decode(text: &str) -> Option<Response> {
     let frame: Bytes = text.strip_prefix(FRAME_PREFIX)?.chars().map(|byte| byte as u8).collect();
-    let Message::Rows(rows) = wire::decode(&frame, FRAME_PEER, FRAME_PEER.node).ok()?.message
-    else {
-        return None;
-    };
-    Some(rows)
+    match wire::decode(&frame, FRAME_PEER, FRAME_PEER.node).ok()?.message {
+        Message::Rows(rows) => Some(Response::Rows(rows)),
+        Message::CatalogExcerpt(excerpt) => Some(Response::Catalog(excerpt)),
+        _ => None,
+    }
 }

@@ -152,7 +152,7 @@ knobs! {
     retransmit_ms = 500, 5 => 100;
     /// Maximum read version requests waiting for an epoch liveness check.
     read_versions_waiting_max = 65_536, 4 => 64;
-    /// Long-poll time of a proxy's catalog pull.
+    /// Long-poll time of the catalog pulls of nodes and proxies.
     catalog_wait_ms = 1000, 10 => 200;
 
     ["Log server"]

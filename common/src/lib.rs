@@ -64,3 +64,11 @@ pub use util::gather::{Gather, Gathered};
 pub use util::ordered::{Offer, Ordered};
 pub use util::pool::{Lent, Pool};
 pub use util::prng::Prng;
+
+/// For the crates of this workspace. Any release may change it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::data::catalog::new_stream::NewStream;
+    pub use crate::data::catalog::replica::CatalogReplica;
+    pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
+}

@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 9;
+pub const PROTOCOL: u16 = 10;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 7;
+pub const CLIENT_PROTOCOL: u16 = 10;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -40,6 +40,9 @@ pub const APPEND_BATCH_PROTOCOL: u16 = 6;
 pub const ROWS_PROTOCOL: u16 = 7;
 /// The first protocol in which replicas can copy a stream with evictions.
 pub const ARCHIVE_PROTOCOL: u16 = 9;
+/// The first version whose nodes serve lookups in the catalog, and whose proxies assign stream ids.
+#[doc(hidden)]
+pub const CATALOG_PROTOCOL: u16 = 10;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -67,6 +70,8 @@ const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
 const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
 /// Message types from this number on belong to protocol 9.
 const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
+/// Message types from this number on belong to protocol 10.
+const PROTOCOL_10_FIRST_NUMBER: u16 = 170;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -96,6 +101,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_10_FIRST_NUMBER.. => 10,
         PROTOCOL_9_FIRST_NUMBER.. => 9,
         PROTOCOL_8_FIRST_NUMBER.. => 8,
         PROTOCOL_7_FIRST_NUMBER.. => 7,
@@ -388,12 +394,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 11), (10, 11), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 12), (11, 12), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(9), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(10), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10]
         );
     }
 
@@ -525,6 +531,59 @@ mod tests {
             "0700000000000000deffffff0100000001011200000000000000"
         );
         check_frozen(141, rows.into(), frozen);
+    }
+
+    #[test]
+    fn the_bytes_of_catalog_lookups_are_frozen() {
+        use crate::message::catalog::*;
+        let (request, id) = (RequestId(1), StreamId(17));
+        let selectors = vec![
+            Selector::Name("a".into()),
+            Selector::Id(id),
+            Selector::Deleted(id),
+            Selector::Predecessors(id),
+            Selector::Prefix("b".into()),
+            Selector::DeletedPrefix("c".into()),
+            Selector::Tables,
+            Selector::NameAt("d".into(), Version(3)),
+        ];
+        let read = ReadCatalog { request, at_least: Version(2), selectors };
+        let frozen = concat!(
+            "0061ffffffffffffff0000000000000000011100000000000000000000000000",
+            "0000021100000000000000000000000000000003110000000000000000000000",
+            "000000000462ffffffffffffff00000000000000000563ffffffffffffff0000",
+            "00000000000006000000000000000000000000000000000764ffffffffffffff",
+            "03000000000000000100000000000000020000000000000068ffffff08000000"
+        );
+        check_frozen(170, read.into(), frozen);
+        let stream = ExcerptStream {
+            id,
+            name: "a".into(),
+            alias: Some("b".into()),
+            kind: "table".into(),
+            compression: Some("zstd".into()),
+            deleted_at: Some(Version(3)),
+        };
+        let ends = vec![(id, Offset(7))];
+        let excerpt = CatalogExcerpt {
+            request,
+            through: Version(9),
+            streams: vec![stream],
+            forks: vec![ExcerptFork {
+                restored: Version(4),
+                version: Version(5),
+                kafka_shift: 6,
+                ends,
+            }],
+        };
+        let frozen = concat!(
+            "110000000000000061ffffffffffffff0162ffffffffffffff7461626c65ffff",
+            "ff017a737464ffffffff01030000000000000011000000000000000700000000",
+            "000000040000000000000005000000000000000600000000000000d8ffffff01",
+            "000000010000000000000009000000000000008dffffff01000000c8ffffff01",
+            "000000"
+        );
+        check_frozen(171, excerpt.into(), frozen);
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl Proxy {
         if self.log_servers.iter().all(|server| server.state != LogState::Full) {
             self.admission.reserve_used_bytes = 0;
         } else if refusal.is_none() {
-            self.admission.reserve_used_bytes += metered_bytes(&self.catalog.catalog, &request);
+            self.admission.reserve_used_bytes += metered_bytes(self.catalog.get(), &request);
         }
         self.admit(cx, from, request, form, refusal);
     }
@@ -385,7 +385,7 @@ impl Proxy {
         let leaves_record = !request.sections.is_empty() || request.id.is_some();
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
         if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind)
-            && !makes_room(knobs, &self.catalog.catalog, self.admission.reserve_used_bytes, request)
+            && !makes_room(knobs, self.catalog.get(), self.admission.reserve_used_bytes, request)
         {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));

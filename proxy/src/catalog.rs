@@ -24,17 +24,21 @@
 //!
 //! A waiting transaction delays only the later transactions of its lane.
 
+mod assign;
+mod follower;
+pub(crate) mod server;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
-use common::message::{CommitOutcome, EpochPlan, Pull, Pulled};
-use common::record::{decode_block, decode_records};
+use common::internal::NewStream;
+use common::message::{CommitOutcome, EpochPlan, Pulled};
+use common::record::decode_records;
 use common::retention::{BULK_CHANGES_MAX, Change, Subject};
-use common::{
-    Code, Cx, Endpoint, Filter, InjectedBug, Mark, Note, Refusal, RequestId, StreamId, Time,
-    Version,
-};
+use common::{Code, Cx, Endpoint, InjectedBug, Mark, Note, Refusal, StreamId, Version};
 
+use self::assign::StreamIds;
+use self::follower::CatalogFollower;
 use crate::Proxy;
 use crate::batch::Transaction;
 use crate::read_version::Requester;
@@ -57,27 +61,15 @@ struct Waiter {
     needs: Option<Version>,
 }
 
-/// The catalog through a version, and the state of the pull that keeps it current.
+/// The catalog through a version, and the transactions that wait for a later one.
 #[derive(Clone, Debug)]
 pub(crate) struct CatalogView {
-    pub(crate) catalog: Catalog,
-    /// Inclusive.
-    pub(crate) through: Version,
-    /// The replicas of the catalog stream, in order of preference.
-    holders: Vec<Endpoint>,
-    /// The index in `holders` of the replica to pull from.
-    holder: usize,
-    /// The id of the latest pull. A response to an earlier pull is accepted too if it extends the view,
-    /// because a round trip may take longer than the retransmission timeout.
-    request: RequestId,
-    is_pulling: bool,
-    /// A transaction has started to wait for a version after the view. The outstanding long poll would
-    /// respond too late, so a pull without a wait must replace it.
-    is_urgent: bool,
-    sent_at: Time,
-    waits_for_ms: u64,
+    pub(crate) follower: CatalogFollower,
     waiters: BTreeMap<u64, Waiter>,
+    /// The waiters' known `needs`, with their tickets.
+    by_version: BTreeSet<(Version, u64)>,
     next_ticket: u64,
+    ids: StreamIds,
 }
 
 /// Streams that one transaction may create.
@@ -85,51 +77,52 @@ const DEFINITIONS_MAX: usize = 4096;
 /// Catalog records per transaction: each deleted stream may have four companions.
 pub(crate) const RECORDS_MAX: usize = 5 * DELETIONS_MAX;
 
-/// An epoch's pulls are numbered from its own range: room for 2^40 of them, and for 2^24 epochs.
-const PULLS_OF_EPOCH_BITS: u32 = 40;
-
 impl CatalogView {
     pub(crate) fn new(plan: &EpochPlan) -> Self {
-        let places = plan.holders(StreamId::CATALOG);
         Self {
-            catalog: Catalog::default(),
-            through: Version::ZERO,
-            holders: places.into_iter().map(|place| plan.log_servers[place]).collect(),
-            holder: 0,
-            request: RequestId(plan.epoch.0 << PULLS_OF_EPOCH_BITS),
-            is_pulling: false,
-            is_urgent: false,
-            sent_at: Time::ZERO,
-            waits_for_ms: 0,
+            follower: CatalogFollower::new(plan),
             waiters: BTreeMap::new(),
+            by_version: BTreeSet::new(),
             next_ticket: 0,
+            ids: StreamIds::default(),
         }
+    }
+
+    pub(crate) const fn get(&self) -> &Catalog {
+        &self.follower.replica.catalog
+    }
+
+    pub(crate) const fn through(&self) -> Version {
+        self.follower.replica.through
     }
 
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &Transaction> {
         self.waiters.values().map(|waiter| &waiter.transaction)
     }
 
-    /// The lowest version that a waiting transaction needs.
+    /// The lowest version after the view that a waiting transaction needs.
     fn wanted(&self) -> Option<Version> {
-        self.waiters.values().filter_map(|waiter| waiter.needs).min()
+        self.by_version.iter().map(|(needs, _)| *needs).find(|needs| *needs > self.through())
     }
 
     fn knows(&self, transaction: &Transaction, stream: StreamId) -> bool {
         let creates = |definition: &Entry| definition.stream == stream;
-        self.catalog.contains(stream) || transaction.definitions.iter().any(creates)
+        self.get().contains(stream) || transaction.definitions.iter().any(creates)
     }
 
     /// Refuses a creation whose key or id is already used. Even a lagging view is enough for that.
     fn existing(&self, transaction: &Transaction) -> Option<Refusal> {
-        let mut creations = transaction.definitions.iter().filter(|entry| entry.is_creation());
-        creations.find_map(|entry| self.catalog.check_unused(entry).err())
+        let mut creations = transaction
+            .definitions
+            .iter()
+            .filter(|entry| entry.is_creation() && entry.stream != StreamId::ZERO);
+        creations.find_map(|entry| self.get().check_unused(entry).err())
     }
 
     fn unknown(&self, transaction: &Transaction) -> Option<StreamId> {
         let is_cleanup = |change: &Change| {
             (change.value.is_none() || change.subject == Subject::Floor)
-                && self.catalog.is_deleted(change.stream)
+                && self.get().is_deleted(change.stream)
         };
         let changes = transaction.changes.iter().filter(|change| !is_cleanup(change));
         let sections = transaction.request.sections.iter().map(|section| section.stream);
@@ -138,13 +131,17 @@ impl CatalogView {
     }
 
     /// The verdict on a transaction for which the view has caught up.
-    fn verdict(&self, transaction: &Transaction) -> Result<(), Refusal> {
-        transaction.definitions.iter().try_for_each(|entry| self.catalog.check(entry))?;
+    fn verdict(&mut self, transaction: &mut Transaction) -> Result<(), Refusal> {
+        if let Some(new) = NewStream::from_request(&transaction.request) {
+            self.ids.assign(&self.follower.replica.catalog, &new, &mut transaction.request);
+            (transaction.definitions, transaction.changes) = what_it_changes(transaction)?;
+        }
+        transaction.definitions.iter().try_for_each(|entry| self.get().check(entry))?;
         let Some(stream) = self.unknown(transaction) else { return Ok(()) };
-        let detail = if self.catalog.is_deleted(stream) {
+        let detail = if self.get().is_deleted(stream) {
             format!("stream {stream} was deleted")
         } else {
-            format!("stream {stream} does not exist at {}", self.through)
+            format!("stream {stream} does not exist at {}", self.through())
         };
         Err(Refusal::new(Code::UnknownStream, detail))
     }
@@ -175,7 +172,7 @@ impl Proxy {
             return CatalogCheck::Open;
         }
         // A partial replay may have a stream's creation without its deletion.
-        let needs_replay = self.catalog.through < self.plan.recovery_version
+        let needs_replay = self.catalog.through() < self.plan.recovery_version
             && !transaction.request.sections.is_empty();
         if !needs_replay
             && transaction.definitions.is_empty()
@@ -193,7 +190,7 @@ impl Proxy {
     }
 
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
-        let catalog = &self.catalog.catalog;
+        let catalog = self.catalog.get();
         let mut positions = transaction.changes.iter().filter_map(Change::position);
         let checked = positions.try_for_each(|position| catalog.check_position(position));
         if let Err(refusal) =
@@ -201,7 +198,7 @@ impl Proxy {
         {
             return self.refuse_at_gate(cx, transaction, refusal);
         }
-        if self.catalog.catalog.find(KAFKA_STATE).is_some() {
+        if self.catalog.get().find(KAFKA_STATE).is_some() {
             crate::ends::declare(&mut transaction.request);
         }
         if let Some(order) = transaction.request.lane {
@@ -236,31 +233,25 @@ impl Proxy {
             needs = needs.max(read_version);
         }
         waiter.needs = Some(needs);
-        self.catalog.is_urgent |= needs > self.catalog.through;
+        self.catalog.by_version.insert((needs, ticket));
     }
 
     /// Finishes the check of each waiting transaction whose version the view has reached.
     pub(crate) fn release_gate(&mut self, cx: &mut Cx<'_>) {
-        let through = self.catalog.through;
-        let is_ready = |waiter: &Waiter| waiter.needs.is_some_and(|needs| needs <= through);
-        let ready: Vec<u64> = self
-            .catalog
-            .waiters
-            .iter()
-            .filter(|(_, waiter)| is_ready(waiter))
-            .map(|(ticket, _)| *ticket)
-            .collect();
-        for ticket in ready {
+        if self.catalog.by_version.is_empty() {
+            return;
+        }
+        let reached = ..=(self.catalog.through(), u64::MAX);
+        let ready = self.catalog.by_version.extract_if(reached, |_| true);
+        for ticket in BTreeSet::from_iter(ready.map(|(_, ticket)| ticket)) {
             // An earlier iteration may have broken this transaction's lane. That does not remove it from
             // `waiters`: it is refused when its batch closes.
             let Some(waiter) = self.catalog.waiters.remove(&ticket) else { continue };
-            let transaction = waiter.transaction;
-            let verdict = self.catalog.verdict(&transaction);
+            let mut transaction = waiter.transaction;
+            let verdict = self.catalog.verdict(&mut transaction);
             self.late(cx, transaction, verdict);
         }
-        if core::mem::take(&mut self.catalog.is_urgent) {
-            self.pull(cx, 0);
-        }
+        self.catalog.follower.hurry(cx, self.catalog.wanted());
     }
 
     /// Passes or refuses a transaction that has waited, then resumes its lane.
@@ -283,6 +274,8 @@ impl Proxy {
         let leaving =
             self.catalog.waiters.extract_if(.., |_, waiter| selects(waiter.transaction.client));
         let leaving: Vec<Transaction> = leaving.map(|(_, waiter)| waiter.transaction).collect();
+        let CatalogView { waiters, by_version, .. } = &mut self.catalog;
+        by_version.retain(|(_, ticket)| waiters.contains_key(ticket));
         for transaction in &leaving {
             if let Some(order) = transaction.request.lane {
                 self.leave_gate(transaction.client, order);
@@ -291,83 +284,27 @@ impl Proxy {
         leaving
     }
 
-    /// Pulls the catalog records after the view. While a transaction waits, the long poll is short, because
-    /// the transaction needs the watermark to advance even if there are no new records.
     pub(crate) fn pull_catalog(&mut self, cx: &mut Cx<'_>) {
-        let patience = match self.catalog.wanted() {
-            Some(_) => cx.knobs.retransmit_ms / 4,
-            None => u64::MAX,
-        };
-        self.pull(cx, cx.knobs.catalog_wait_ms.min(patience).max(1));
+        self.catalog.follower.pull(cx, self.catalog.wanted());
     }
 
-    fn pull(&mut self, cx: &mut Cx<'_>, wait_ms: u64) {
-        let view = &mut self.catalog;
-        view.waits_for_ms = wait_ms;
-        // A pull with the same id replaces the one that waits at the log server.
-        if !view.is_pulling {
-            view.request = view.request.plus(1);
-        }
-        view.is_pulling = true;
-        view.sent_at = cx.now;
-        let pull = Pull {
-            request: view.request,
-            streams: vec![StreamId::CATALOG],
-            after: view.through,
-            bytes_max: u32::try_from(cx.knobs.pull_bytes_max).unwrap_or(u32::MAX),
-            wait_ms: u32::try_from(view.waits_for_ms).unwrap_or(u32::MAX),
-            want: Version::ZERO,
-            filter: Filter::new(),
-        };
-        cx.send(view.holders[view.holder], self.plan.epoch, pull);
-    }
-
-    pub(crate) fn handle_pulled(&mut self, cx: &mut Cx<'_>, from: Endpoint, pulled: Pulled) {
-        let view = &mut self.catalog;
-        // The previous epoch's proxy may have had the same address, so ignore responses to its pulls.
-        let is_ours = (self.plan.epoch.0 << PULLS_OF_EPOCH_BITS..=view.request.0)
-            .contains(&pulled.request.0)
-            && view.holders.contains(&from);
-        let is_last = view.is_pulling && pulled.request == view.request;
-        let is_news = pulled.through > pulled.after;
-        if !is_ours || pulled.after != view.through || !(is_last || is_news) {
-            return;
-        }
-        assert!(pulled.through >= pulled.after, "{} after {}", pulled.through, pulled.after);
-        view.is_pulling = false;
-        if let Err(detail) = apply_pulled(&mut view.catalog, &pulled) {
-            // Another replica may be intact. The next tick pulls from it.
-            view.holder = (view.holder + 1) % view.holders.len();
-            return cx.note(Note::Warning { code: "corrupt_catalog", detail });
-        }
-        view.through = pulled.through;
-        // Avoid a busy loop with a log server that responds early and without progress. The next tick pulls
-        // again.
-        let waited = cx.now.since(view.sent_at).as_millis() >= u128::from(view.waits_for_ms);
-        if pulled.through > pulled.after || waited {
-            self.pull_catalog(cx);
+    pub(crate) fn handle_pulled(&mut self, cx: &mut Cx<'_>, from: Endpoint, pulled: &Pulled) {
+        match self.catalog.follower.handle_pulled(cx, from, pulled) {
+            Ok(true) => self.pull_catalog(cx),
+            Ok(false) => {}
+            Err(detail) => cx.note(Note::Warning { code: "corrupt_catalog", detail }),
         }
     }
 
-    /// Starts a pull if none is outstanding, or retries an overdue one at the next replica.
     pub(crate) fn retry_catalog(&mut self, cx: &mut Cx<'_>) {
-        let view = &mut self.catalog;
-        let patience_ms = view.waits_for_ms + cx.knobs.retransmit_ms;
-        let waited = cx.now.since(view.sent_at);
-        if !view.is_pulling {
-            self.pull_catalog(cx);
-        } else if waited.as_millis() >= u128::from(patience_ms) {
-            cx.mark(Mark::Retransmit);
-            view.holder = (view.holder + 1) % view.holders.len();
-            self.pull_catalog(cx);
-        }
+        self.catalog.follower.retry(cx, self.catalog.wanted());
     }
 
     pub(crate) fn check_catalog(&self) {
         let view = &self.catalog;
         assert!(view.waiters.keys().all(|ticket| *ticket < view.next_ticket));
-        let ready = |waiter: &Waiter| waiter.needs.is_some_and(|needs| needs <= view.through);
-        assert!(!view.waiters.values().any(ready), "somebody waits for {} in vain", view.through);
+        let ready = |waiter: &Waiter| waiter.needs.is_some_and(|needs| needs <= view.through());
+        assert!(!view.waiters.values().any(ready), "somebody waits for {} in vain", view.through());
         for (ticket, waiter) in &view.waiters {
             let is_asked = self.reads.asks_for(*ticket);
             assert!(waiter.needs.is_some() || is_asked, "{ticket} waits and nobody asks");
@@ -377,6 +314,9 @@ impl Proxy {
 
 /// The streams that a transaction creates or deletes, and its retention changes.
 fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
+    if let Some(new) = NewStream::from_request(&transaction.request) {
+        return Ok((vec![new.to_entry()], Vec::new()));
+    }
     let (mut start, mut found, mut changes) = (0, Vec::<Entry>::new(), Vec::new());
     let (mut names, mut streams) = (BTreeSet::new(), BTreeSet::new());
     for section in &transaction.request.sections {
@@ -436,24 +376,4 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
         return Err(Refusal::new(Code::LimitExceeded, detail));
     }
     Ok((found, changes))
-}
-
-/// Applies the records of a response, checked against the blocks' checksums.
-fn apply_pulled(catalog: &mut Catalog, pulled: &Pulled) -> Result<(), String> {
-    let mut start = 0;
-    for block in &pulled.blocks {
-        let bytes = block.bytes as usize;
-        let body = pulled.payload.slice(start, bytes).ok_or("a block is truncated")?;
-        start += bytes;
-        if block.stream != StreamId::CATALOG {
-            return Err(format!("{} was not requested", block.stream));
-        }
-        if crc32c::crc32c(&body) != block.checksum {
-            return Err(format!("checksum mismatch at {}", block.base_offset));
-        }
-        for record in decode_block(&body).map_err(|error| error.to_string())? {
-            catalog.apply(&record).map_err(|refusal| refusal.to_string())?;
-        }
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 //! The transactions that a full disk still admits. They are small, and without them nothing could be trimmed.
 
 use common::catalog::{Catalog, Entry, KAFKA_STATE, Kind};
+use common::internal::NewStream;
 use common::message::CommitRequest;
 use common::record::{Record, records};
 use common::retention::{CHANGES_MAX, is_managed, managed_bytes_max};
@@ -21,6 +22,9 @@ pub(crate) fn makes_room(
     used_bytes: u64,
     request: &CommitRequest,
 ) -> bool {
+    if let Some(new) = NewStream::from_request(request) {
+        return new.to_entry().is_last_cursor();
+    }
     let (mut end, mut managed_bytes, bytes_max) = (0, 0, managed_bytes_max(knobs.segment_bytes));
     let metered = metered_bytes(catalog, request);
     if metered > (METERED_FACTOR * bytes_max).saturating_sub(used_bytes) {

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `admission` | admission control: limits, duplicate requests, ordered lanes |
 //! | `outcomes` | the memory budget for stored outcomes |
-//! | `catalog` | the proxy's view of the catalog, and the catalog check |
+//! | `catalog` | the catalog check; the proxy's replica of the catalog, and the node's |
 //! | `tables` | the rules for writes to tables and internal streams |
 //! | `ends` | the conflict keys that Kafka's conditional produce needs |
 //! | `batch` | Batching: when a batch closes; the batch and its phases |
@@ -95,6 +95,12 @@ use catalog::CatalogView;
 use push::LogServer;
 use read_version::ReadVersions;
 use settle::Settlements;
+
+/// For the crates of this workspace. Any release may change it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::catalog::server::CatalogServer;
+}
 
 /// A zero-delay timer: it fires after the current burst of requests, and lets the next batch close.
 const BATCH: Timer = Timer(0);
@@ -277,7 +283,7 @@ impl Proxy {
             Message::Durable(durable) => self.handle_durable(cx, from, durable),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),
             Message::CommitProbeReply(reply) => self.handle_probe_reply(from, reply),
-            Message::Pulled(pulled) => self.handle_pulled(cx, from, pulled),
+            Message::Pulled(pulled) => self.handle_pulled(cx, from, &pulled),
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Serve(serve) if from == self.plan.leader => {
                 assert_eq!(serve.plan, self.plan, "an epoch has one plan");

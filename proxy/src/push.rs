@@ -110,8 +110,7 @@ impl Proxy {
     }
 
     fn push(&mut self, cx: &mut Cx<'_>, place: usize, pair: Pair) {
-        let mut assembled =
-            assemble(cx, &self.catalog.catalog, &mut self.batches[place].transactions);
+        let mut assembled = assemble(cx, self.catalog.get(), &mut self.batches[place].transactions);
         if cx.knobs.audit != 0 {
             self.add_audit_block(cx, place, pair, &mut assembled);
         }

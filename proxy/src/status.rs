@@ -88,7 +88,7 @@ impl Proxy {
             bytes: self.admission.bytes(),
             gathering_count: self.gathering.transactions.len(),
             catalog_waiting_count: self.catalog.waiting().count(),
-            catalog_through: self.catalog.through,
+            catalog_through: self.catalog.through(),
             batches: self.batches.iter().map(|batch| self.batch_status(batch)).collect(),
             unconfirmed_count: self.settlements.len(),
             known_committed: self.known_committed,

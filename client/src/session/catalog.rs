@@ -1,29 +1,33 @@
-//! Follows the catalog stream, and runs the calls that list, resolve and create streams.
+//! Runs the calls that look up, list and create streams.
 //!
 //! ```text
-//!  call --> read version R --> pull the catalog until through >= R --> list, resolve
-//!                                                                 `--> define: commit one record at R
-//!                         conflict, exists: another client took the name or id; retry with a new R
+//!  call --> read version R --> ReadCatalog at a node, at least R ---.--> list, resolve
+//!                ^         `-> pull the whole catalog through R ----+--> create: commit at R --> look up the
+//! id                `------------- conflict, exists: another client took the name or id ---'
 //! ```
+//!
+//! The session builds its own replica only if a caller wants all of it, or if the nodes cannot serve a
+//! lookup: a release is too old, the result too large, or the catalog damaged. From then on it sends no more
+//! lookups.
 
+mod follow;
 pub(super) mod state;
+mod watch;
 
-use common::catalog::{Catalog, Entry, Kind, check_name};
-use common::retention::{Change, Policy};
-use common::{Code, Cx, LIFE_VERSIONS_MAX, Refusal, StreamId, Version};
+use core::time::Duration;
 
-use self::state::{CatalogWork, Want};
-use super::ids::{CallId, Item, Key, PullerId};
+use common::catalog::{Catalog, Kind, check_name};
+use common::internal::{LOOKUP_STREAMS_MAX, NewStream, Selector};
+use common::message::CatalogExcerpt;
+use common::{Code, Cx, Endpoint, Refusal, StreamId, Version};
+
+use self::state::{CatalogWork, Extent, IdSource, Want};
+use super::ids::{CallId, Item, Key, Owner};
 use super::operation::state::{Operation, Work};
-use super::pull::start_check::StartCheck;
-use super::pull::state::{PullFrom, Waiter};
 use super::request::state::Ask;
-use super::results::{Pulled, Response};
+use super::results::Response;
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
-
-/// The most attempts to create a stream. Each conflict means that another client's change has committed.
-const DEFINE_ATTEMPTS_MAX: u32 = 32;
 
 impl Session {
     /// Like [`Session::create_stream`], for any kind.
@@ -31,84 +35,143 @@ impl Session {
         if let Err(refusal) = check_name(name) {
             return self.complete(call, Err(refusal.into()));
         }
-        self.submit_catalog(cx, call, Want::Create(name.to_owned(), kind));
+        let new = NewStream { name: name.to_owned(), kind };
+        self.submit_catalog(cx, call, Want::Create(new, IdSource::Proxy));
+    }
+
+    pub(crate) fn look_up(&mut self, cx: &mut Cx<'_>, call: CallId, selectors: Vec<Selector>) {
+        self.submit_catalog(cx, call, Want::Lookup(selectors));
+    }
+
+    /// Brings [`Session::known_catalog`] up to date.
+    pub(crate) fn replicate_catalog(&mut self, cx: &mut Cx<'_>, call: CallId) {
+        self.submit_catalog(cx, call, Want::Replicate);
+    }
+
+    /// The session's own replica, which is empty until a call has needed it.
+    #[doc(hidden)]
+    pub const fn known_catalog(&self) -> &Catalog {
+        &self.catalog.replica.catalog
     }
 
     pub(super) fn submit_catalog(&mut self, cx: &mut Cx<'_>, call: CallId, want: Want) {
-        let work = CatalogWork { want, read_version: None, defining: StreamId::ZERO, attempts: 0 };
+        let work = CatalogWork {
+            needs_replica: matches!(want, Want::Replicate),
+            want,
+            read_version: None,
+            at_least: None,
+            excerpt: None,
+        };
         self.submit(cx, call, Task::Operation(Work::Catalog(work)));
     }
 
-    /// The catalog as of the last call that read it.
-    #[doc(hidden)]
-    pub const fn known_catalog(&self) -> &Catalog {
-        &self.catalog.catalog
-    }
-
-    pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get(&key) else {
-            panic!("{key:?} is not about the catalog");
-        };
+    pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let has_replica = self.catalog.extent == Extent::Whole;
+        let (assigns_ids, seen) = (self.cluster.assigns_ids(), self.catalog.seen);
+        let work = self.catalog_work(key);
         let Some(read_version) = work.read_version else {
-            self.ask_for_operation(cx, key, Ask::ReadVersion);
-            return true;
+            work.excerpt = None;
+            work.at_least = None;
+            return self.ask_for_operation(cx, key, Ask::ReadVersion);
         };
-        if self.catalog.through < read_version {
-            self.follow_catalog(cx, read_version);
-            return true;
+        if let Want::Create(_, source) = &mut work.want
+            && (!assigns_ids || *source != IdSource::Proxy)
+        {
+            *source = IdSource::Session(StreamId::ZERO);
+            work.needs_replica = true;
+            work.excerpt = None;
         }
-        let want = work.want.clone();
-        match want {
-            Want::List => {
-                let all = self.catalog.catalog.iter();
-                let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_operation(key, Ok(Response::Streams(streams)));
+        // Read versions may go back, but what a session has seen of the catalog must not.
+        let at_least = *work.at_least.get_or_insert(read_version.max(seen));
+        let served_through = work.excerpt.as_ref().map(|excerpt| excerpt.through);
+        if served_through.is_none() {
+            if !work.needs_replica && !has_replica {
+                let lookup = work.want.lookup(at_least);
+                if lookup.selectors.len() <= LOOKUP_STREAMS_MAX {
+                    return self.ask_for_operation(cx, key, Ask::Catalog(Box::new(lookup)));
+                }
             }
-            Want::ListDeleted => {
-                let all = self.catalog.catalog.deleted();
-                let streams = all.map(|(name, stream)| (name.to_owned(), stream)).collect();
-                self.finish_operation(key, Ok(Response::Streams(streams)));
-            }
-            Want::Delete(_) => self.place_deletion(cx, key, read_version),
-            Want::Resolve(name) => {
-                let found = self.catalog.catalog.find(&name);
-                self.finish_operation(key, Ok(Response::Resolved(found)));
-            }
-            Want::Create(name, kind) => self.define(cx, key, name, kind, read_version),
+            self.set_catalog_extent(cx, Extent::Whole);
         }
-        true
+        let version = served_through.unwrap_or(at_least);
+        let is_behind = self.catalog.replica.through < version;
+        if is_behind && (served_through.is_none() || self.watches_deletions()) {
+            return self.follow_catalog(cx, version);
+        }
+        self.catalog.seen = self.catalog.seen.max(version);
+        self.decide_catalog(cx, key, read_version);
     }
 
-    fn define(
+    /// Continues a call with its excerpt, or else with the replica.
+    fn decide_catalog(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
+        let CatalogWork { want, excerpt, .. } = self.catalog_work(key).clone();
+        let catalog = || {
+            excerpt
+                .as_deref()
+                .map_or_else(|| self.known_catalog().clone(), CatalogExcerpt::to_catalog)
+        };
+        let owned = |(name, stream): (&str, StreamId)| (name.to_owned(), stream);
+        let result = match want {
+            Want::Replicate | Want::Lookup(_) => {
+                Ok(excerpt.map_or(Response::Retained, Response::Catalog))
+            }
+            Want::List => Ok(Response::Streams(catalog().iter().map(owned).collect())),
+            Want::ListDeleted => Ok(Response::Streams(catalog().deleted().map(owned).collect())),
+            Want::Resolve(name) => Ok(Response::Resolved(catalog().find(&name))),
+            Want::Delete(_) => return self.place_deletion(cx, key, &catalog(), read_version),
+            Want::Create(new, _) => return self.create(cx, key, &new, &catalog(), read_version),
+            Want::Created(name, version) => {
+                let found = match excerpt {
+                    Some(excerpt) => {
+                        excerpt.streams.iter().find(|of| of.name == name).map(|of| of.id)
+                    }
+                    None => self.catalog.replica.find_at(&name, version),
+                };
+                let detail = format!("a restore has taken back the creation of {name:?}");
+                found
+                    .map(Response::Created)
+                    .ok_or_else(|| Error::new(Code::AbandonedVersion, detail))
+            }
+        };
+        self.finish_operation(key, result);
+    }
+
+    fn create(
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
-        name: String,
-        kind: Kind,
+        new: &NewStream,
+        catalog: &Catalog,
         read_version: Version,
     ) {
-        if let Some(stream) = self.catalog.catalog.find(&name) {
-            let error = Error::new(
-                Code::StreamExists,
-                format!("stream {name:?} already exists as {stream}"),
-            );
-            return self.finish_operation(key, Err(error));
+        if let Some(stream) = catalog.find(&new.name) {
+            let detail = format!("stream {:?} already exists as {stream}", new.name);
+            return self.finish_operation(key, Err(Error::new(Code::StreamExists, detail)));
         }
-        let stream = self.catalog.catalog.next_id();
-        if let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get_mut(&key) {
-            work.defining = stream;
-        }
+        let records = match &mut self.catalog_work(key).want {
+            Want::Create(_, IdSource::Session(id)) => {
+                *id = catalog.next_id();
+                new.records(catalog, *id)
+            }
+            _ => new.request_records(),
+        };
         let mut transaction = Transaction::new();
-        transaction
-            .record(StreamId::CATALOG, &self.catalog.catalog.creation_of_kind(&name, stream, kind));
-        if kind != Kind::Plain {
-            // Without a policy, the first cursor would trim it.
-            transaction.record(
-                StreamId::RETENTION,
-                &Change::policy(stream, Policy::UNLIMITED).to_record(),
-            );
+        for (stream, record) in &records {
+            transaction.record(*stream, record);
         }
         self.commit_for_operation(cx, key, transaction, read_version);
+    }
+
+    /// The proxy for a commit that creates a stream. With the same one for all clients, concurrent creations
+    /// get different ids.
+    pub(super) fn proxy_for_creation(&self, owner: Owner) -> Option<Endpoint> {
+        let Owner::Operation(key) = owner else { return None };
+        match &self.operations.get(&key)?.work {
+            Work::Catalog(CatalogWork { want: Want::Create(_, IdSource::Proxy), .. }) => {
+                self.cluster.first_proxy()
+            }
+            _ => None,
+        }
     }
 
     /// Handles the verdict of an operation's commit: a catalog change or a retention change.
@@ -124,129 +187,48 @@ impl Session {
         let Work::Catalog(work) = &mut operation.work else {
             return self.handle_retention_committed(cx, key, result);
         };
-        if matches!(work.want, Want::Delete(_)) {
+        let Want::Create(new, source) = &mut work.want else {
             return self.handle_deletion_verdict(cx, key, result);
-        }
-        work.attempts += 1;
-        match result {
-            Ok(_) => {
-                let stream = work.defining;
-                self.finish_operation(key, Ok(Response::Created(stream)));
-            }
-            Err(error)
-                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists)
-                    && work.attempts < DEFINE_ATTEMPTS_MAX =>
-            {
-                work.read_version = None;
-                self.retry_operation(cx, key);
-            }
-            Err(error) => self.finish_operation(key, Err(error)),
-        }
-    }
-
-    /// Waits for changes of the catalog, which may end pullers.
-    pub(super) fn watch_catalog(&mut self, cx: &mut Cx<'_>) {
-        if !self.catalog.puller.is_some_and(|puller| self.is_pulling(puller)) {
-            self.follow_catalog(cx, Version::ZERO);
-        }
-    }
-
-    /// Whether the puller may deliver. Its first delivery may wait for the catalog, which needs no proxy.
-    pub(super) fn check_start(&mut self, cx: &mut Cx<'_>, id: PullerId) -> Result<bool, Refusal> {
-        let puller = self.pullers.get_mut(&id).expect("the caller has looked it up");
-        let (start, needed) = match (puller.start_check, puller.deliverable()) {
-            (StartCheck::Done, _) | (_, None) => return Ok(true),
-            // A fork lies at least a recovery's jump below all later commits, and the catalog's log server
-            // may lag this puller's by less than that.
-            (StartCheck::Due, Some((start, through))) => {
-                (start, through.minus_saturating(LIFE_VERSIONS_MAX))
-            }
-            (StartCheck::Waiting(needed), Some((start, _))) => (start, needed),
         };
-        if start.max(self.catalog.through) < needed {
-            puller.start_check = StartCheck::Waiting(needed);
-            self.follow_catalog(cx, needed);
-            return Ok(false);
+        match (result, *source) {
+            (Ok(Response::Committed(committed)), IdSource::Proxy) => {
+                let version = committed.position.version;
+                work.want = Want::Created(core::mem::take(&mut new.name), version);
+                work.read_version = Some(version);
+                work.at_least = None;
+                work.excerpt = None;
+                // The commit may have taken until the deadline.
+                operation.deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
+                self.alarms.set(Item::Operation(key), operation.deadline);
+                self.ready.insert(Item::Operation(key));
+                return;
+            }
+            (Ok(_), IdSource::Session(id)) => {
+                return self.finish_operation(key, Ok(Response::Created(id)));
+            }
+            (Ok(other), IdSource::Proxy) => panic!("{other:?} answers no commit"),
+            // The commit has reached a proxy of an earlier release.
+            (Err(error), IdSource::Proxy) if error.code() == Code::SystemStream => {
+                *source = IdSource::Session(StreamId::ZERO);
+            }
+            // Only the next lookup tells whether the name was taken, or just the id.
+            (Err(error), _)
+                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists) => {}
+            (Err(error), _) => return self.finish_operation(key, Err(error)),
         }
-        puller.start_check = StartCheck::Done;
-        self.catalog.catalog.check_position(start).map(|()| true)
+        work.read_version = None;
+        self.retry_operation(cx, key);
     }
 
-    fn follow_catalog(&mut self, cx: &mut Cx<'_>, read_version: Version) {
-        let puller = match self.catalog.puller {
-            Some(puller) => puller,
-            None => {
-                let from = PullFrom::after(vec![StreamId::CATALOG], self.catalog.through);
-                let puller = self.insert_puller(cx, from);
-                self.catalog.puller = Some(puller);
-                puller
-            }
-        };
-        self.want_pull(puller, Waiter::Catalog, read_version);
+    fn catalog_work(&mut self, key: Key) -> &mut CatalogWork {
+        match self.operations.get_mut(&key) {
+            Some(Operation { work: Work::Catalog(work), .. }) => work,
+            other => panic!("{key:?} is not about the catalog: {other:?}"),
+        }
     }
+}
 
-    /// Handles the result of a catalog pull, and wakes the calls and pullers that wait for it.
-    pub(super) fn handle_catalog(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
-        let taken = result.and_then(|pulled| self.take_catalog(&pulled));
-        for (id, puller) in &mut self.pullers {
-            if matches!(puller.start_check, StartCheck::Waiting(_)) {
-                // A damaged catalog must not keep intact streams from being read.
-                if taken.is_err() {
-                    puller.start_check = StartCheck::Done;
-                }
-                self.ready.insert(Item::Puller(*id));
-            }
-        }
-        let waiting: Vec<Key> = self
-            .operations
-            .iter()
-            .filter(|(_, operation)| matches!(operation.work, Work::Catalog(_)))
-            .map(|(key, _)| *key)
-            .collect();
-        match taken {
-            Ok(()) => {
-                for key in waiting {
-                    self.ready.insert(Item::Operation(key));
-                }
-                if self.pullers.iter().any(|(id, of)| of.ends_at_deletion && self.is_pulling(*id)) {
-                    self.watch_catalog(cx);
-                }
-            }
-            Err(error) => {
-                if let Some(puller) = self.catalog.puller.take() {
-                    self.close_puller(cx, puller);
-                }
-                for key in waiting {
-                    let operation = &self.operations[&key];
-                    if !operation.is_asking {
-                        self.finish_operation(key, Err(error.clone()));
-                    }
-                }
-            }
-        }
-    }
-
-    fn note_deletion(&mut self, version: Version, stream: StreamId) {
-        self.catalog.deletions.push((version, stream));
-        for (id, puller) in &mut self.pullers {
-            if puller.note_deletion(version, stream) {
-                self.ready.insert(Item::Puller(*id));
-            }
-        }
-    }
-
-    fn take_catalog(&mut self, pulled: &Pulled) -> Result<(), Error> {
-        for batch in &pulled.batches {
-            for delivered in batch.records()? {
-                self.catalog.catalog.apply(&delivered.record)?;
-                let entry = Entry::from_record(&delivered.record)?;
-                if entry.is_deletion() {
-                    self.note_deletion(batch.version, entry.stream);
-                }
-            }
-        }
-        assert!(pulled.through >= self.catalog.through, "the catalog goes backwards");
-        self.catalog.through = pulled.through;
-        Ok(())
-    }
+/// Whether a refused lookup may succeed on the session's own replica.
+pub(super) fn needs_replica(refusal: &Refusal) -> bool {
+    matches!(refusal.code(), Code::Unsupported | Code::LimitExceeded | Code::Corrupt)
 }

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use common::message::ClusterView;
+use common::wire::{APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL};
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
     StreamId, placement,
@@ -35,7 +36,7 @@ struct Link {
     peer: Peer,
     me: Endpoint,
     takes_batches: bool,
-    serves_rows: bool,
+    protocol: u16,
     channels: BTreeMap<Role, Channel>,
 }
 
@@ -86,16 +87,21 @@ impl Cluster {
     /// Registers a new connection to a node that has none.
     pub(super) fn connect(&mut self, peer: Peer, me: Endpoint) {
         assert_eq!(me.role, Role::Client, "{me:?} is no client");
-        let link =
-            Link { peer, me, takes_batches: false, serves_rows: false, channels: BTreeMap::new() };
+        let link = Link {
+            peer,
+            me,
+            takes_batches: false,
+            protocol: PROTOCOL_MIN,
+            channels: BTreeMap::new(),
+        };
         let old = self.links.insert(peer.node, link);
         assert!(old.is_none(), "{peer:?} is connected already");
     }
 
     pub(super) fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         if let Some(link) = self.links.get_mut(&node) {
-            link.takes_batches = protocol >= common::wire::APPEND_BATCH_PROTOCOL;
-            link.serves_rows = protocol >= common::wire::ROWS_PROTOCOL;
+            link.takes_batches = protocol >= APPEND_BATCH_PROTOCOL;
+            link.protocol = protocol;
         }
     }
 
@@ -222,8 +228,31 @@ impl Cluster {
 
     /// The connected nodes that serve a table's rows.
     pub(super) fn table_servers(&self, table: StreamId) -> Vec<Endpoint> {
-        let able = self.holders(table).into_iter().filter(|at| self.links[&at.node].serves_rows);
+        let able = self
+            .holders(table)
+            .into_iter()
+            .filter(|at| self.links[&at.node].protocol >= ROWS_PROTOCOL);
         able.take(common::table::TABLE_SERVERS).map(|at| at.with_role(Role::Node)).collect()
+    }
+
+    /// The connected nodes for lookups, best first: a proxy's node is sure to reach the catalog. `None` while
+    /// one has an earlier release, because the others may be unable to serve.
+    pub(super) fn catalog_servers(&self) -> Option<Vec<Endpoint>> {
+        let best = self.proxy.or_else(|| self.first_proxy()).map(|proxy| proxy.node);
+        let mut servers =
+            Vec::from_iter(self.links.values().map(|of| of.peer.endpoint(Role::Node)));
+        servers.sort_by_key(|server| Some(server.node) != best);
+        self.assigns_ids().then_some(servers)
+    }
+
+    /// Whether every connected node serves lookups and assigns stream ids.
+    pub(super) fn assigns_ids(&self) -> bool {
+        self.links.values().all(|link| link.protocol >= CATALOG_PROTOCOL)
+    }
+
+    /// The epoch's first proxy that is connected.
+    pub(super) fn first_proxy(&self) -> Option<Endpoint> {
+        self.view.as_ref()?.proxies.iter().copied().find(|proxy| self.reaches(*proxy))
     }
 
     fn all_holders(&self, stream: StreamId) -> impl Iterator<Item = Endpoint> {

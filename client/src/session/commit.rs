@@ -186,7 +186,12 @@ impl Session {
                         Turn::Later => None,
                         Turn::Broken => return true,
                     },
-                    None => self.proxy_for(cx, commit.owner),
+                    None => {
+                        let owner = commit.owner;
+                        // After a failure, the usual proxy is the better guess.
+                        let first = self.proxy_for_creation(owner).filter(|_| commit.attempts == 0);
+                        first.or_else(|| self.proxy_for(cx, owner))
+                    }
                 };
                 proxy.map(|proxy| self.send_commit(cx, key, proxy)).is_some()
             }

@@ -57,10 +57,16 @@ impl Session {
     }
 
     /// Takes the next step, with the catalog known through `read_version`.
-    pub(super) fn place_deletion(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
+    pub(super) fn place_deletion(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        catalog: &Catalog,
+        read_version: Version,
+    ) {
         let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");
         if !deletion.is_committed {
-            match entries(&self.catalog.catalog, deletion) {
+            match entries(catalog, deletion) {
                 Ok(entries) => deletion.entries = entries,
                 Err(error) => return self.finish_operation(key, Err(error)),
             }

@@ -33,6 +33,8 @@ pub(super) enum Owner {
     Operation(Key),
     /// A group of streams of a puller.
     Puller(PullerId, u32),
+    /// A puller's lookup in the catalog.
+    Past(PullerId),
     /// Commits that need a read version for their ids.
     Floor,
 }

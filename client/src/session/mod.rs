@@ -20,6 +20,7 @@
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
 //! | `ReadRows` | the node of one of the first two | `Rows` |
+//! | `ReadCatalog` | each connected node, from that of a proxy on | `CatalogExcerpt` |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
 //! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!
@@ -371,9 +372,15 @@ impl Session {
     }
 
     /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
-    /// no append batches.
+    /// no append batches and no lookups in the catalog.
     pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         self.cluster.set_protocol(node, protocol);
+    }
+
+    /// [`Session::connected`] and [`Session::set_protocol`] in one step.
+    #[doc(hidden)]
+    pub fn connected_with(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint, protocol: u16) {
+        self.handle(cx, Input::Connected { node, me, protocol });
     }
 
     /// Takes one event.
@@ -590,7 +597,7 @@ impl Session {
         match owner {
             Owner::Call(call) => self.complete(call, result),
             Owner::Operation(key) => self.handle_operation_committed(cx, key, result),
-            Owner::Commit(_) | Owner::Puller(..) | Owner::Floor => {
+            Owner::Commit(_) | Owner::Puller(..) | Owner::Past(_) | Owner::Floor => {
                 panic!("{owner:?} waits for a message, not for a result")
             }
         }

@@ -5,7 +5,7 @@
 //!            a floor that allows it is committed before: see `retention`
 //!  locate    one of the log servers that hold the stream: Locate
 //!  describe  for each log server that holds some of the streams: wait for a version, then Describe
-//!  catalog   ReadVersion, follow the catalog through it, then look, or define and commit
+//!  catalog   ReadVersion, ReadCatalog, and a commit for a change
 //! ```
 
 pub(super) mod state;
@@ -16,6 +16,8 @@ use common::message::{Located, Message, Place};
 use common::{Code, Cx, Refusal, StreamId, Time, Version};
 
 use self::state::{Operation, TrimWork, Work};
+use super::catalog::needs_replica;
+use super::catalog::state::{CatalogWork, Want};
 use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
 use super::request::{DAMAGED_REPLIES_MAX, unexpected};
@@ -64,7 +66,10 @@ impl Session {
             Work::Locate { stream, place } => self.place_locate(cx, key, *stream, *place),
             Work::Retention(_) => self.place_retention(cx, key),
             Work::Describe { .. } => self.place_describe(cx, key),
-            Work::Catalog(_) => self.place_catalog(cx, key),
+            Work::Catalog(_) => {
+                self.place_catalog(cx, key);
+                true
+            }
         }
     }
 
@@ -143,10 +148,11 @@ impl Session {
 
     /// Starts the operation's next request, within its deadline.
     pub(super) fn ask_for_operation(&mut self, cx: &mut Cx<'_>, key: Key, ask: Ask) {
+        let request =
+            self.ask(cx, Owner::Operation(key), ask, Some(self.operations[&key].deadline));
         let operation = self.operations.get_mut(&key).expect("the caller has looked it up");
         operation.is_asking = true;
-        let deadline = operation.deadline;
-        self.ask(cx, Owner::Operation(key), ask, Some(deadline));
+        operation.request = Some(request);
     }
 
     /// Commits a change that the operation has decided at `read_version`.
@@ -176,6 +182,11 @@ impl Session {
         operation.is_asking = false;
         match (&mut operation.work, reply) {
             (_, Reply::Lost | Reply::Late) => return self.retry_operation(cx, key),
+            (Work::Catalog(work), Reply::Refused(refusal))
+                if work.read_version.is_some() && needs_replica(&refusal) =>
+            {
+                work.needs_replica = true;
+            }
             // Another replica can answer, and the next epoch leaves the damaged one out.
             (_, Reply::Refused(refusal))
                 if refusal.code() == Code::Corrupt
@@ -222,6 +233,9 @@ impl Session {
             (Work::Catalog(work), Reply::Message(Message::ReadVersionReply(reply))) => {
                 work.read_version = Some(reply.version);
             }
+            (Work::Catalog(work), Reply::Message(Message::CatalogExcerpt(excerpt))) => {
+                work.excerpt = Some(excerpt);
+            }
             (_, reply) => return self.finish_operation(key, Err(unexpected(reply))),
         }
         self.ready.insert(Item::Operation(key));
@@ -255,13 +269,16 @@ impl Session {
     pub(super) fn finish_operation(&mut self, key: Key, result: Result<Response, Error>) {
         let operation = self.operations.remove(&key).expect("an operation ends once");
         self.alarms.clear(Item::Operation(key));
-        let open: Vec<Key> = self
-            .requests
-            .iter()
-            .filter(|(_, request)| request.owner() == Owner::Operation(key))
-            .map(|(request, _)| *request)
-            .collect();
-        open.into_iter().for_each(|request| drop(self.forget_request(request)));
+        if let Some(request) = operation.request {
+            self.forget_request(request);
+        }
+        let result = match operation.work {
+            // The stream exists, so the error must not say that nothing has happened.
+            Work::Catalog(CatalogWork { want: Want::Created(..), .. }) => {
+                result.map_err(|error| Error::Unknown(error.refusal().clone()))
+            }
+            _ => result,
+        };
         self.complete(operation.call, result);
     }
 }

@@ -39,7 +39,7 @@ use std::sync::Arc;
 use common::message::{Message, Pulling};
 use common::{Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
 
-use self::start_check::StartCheck;
+use self::start_check::{Past, StartCheck};
 use self::state::{Asked, Group, PullFrom, Puller, Waiter};
 use super::ids::{CallId, Item, Key, Owner, PullerId};
 use super::request::state::{Ask, Reply};
@@ -88,7 +88,7 @@ impl Session {
         let PullFrom { streams, after, expected, filter, bytes_max, is_raw, ends_at_deletion } =
             from;
         let filter = if is_raw { Filter::default() } else { filter };
-        let mut new = Puller {
+        let new = Puller {
             streams,
             filter: Arc::new(filter),
             bytes_max,
@@ -102,11 +102,6 @@ impl Session {
             start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
             ..Puller::default()
         };
-        if new.ends_at_deletion {
-            for (version, stream) in &self.catalog.deletions {
-                new.note_deletion(*version, *stream);
-            }
-        }
         self.pullers.insert(puller, new);
         puller
     }
@@ -123,7 +118,7 @@ impl Session {
             }
             Some(found) => {
                 if found.ends_at_deletion {
-                    self.watch_catalog(cx);
+                    self.watch_catalog(cx, puller);
                 }
                 self.want_pull(puller, Waiter::Call(call), want);
                 self.pump(cx);
@@ -154,6 +149,9 @@ impl Session {
         let Some(found) = self.pullers.remove(&puller) else { return };
         self.alarms.clear(Item::Puller(puller));
         self.ready.remove(&Item::Puller(puller));
+        if let Past::Asked(request) = found.past {
+            self.forget_request(request);
+        }
         if let Some(Waiter::Call(call)) = found.waiter {
             self.complete(call, Err(Error::new(Code::TimedOut, "the puller was closed")));
         }
@@ -186,8 +184,8 @@ impl Session {
             return self.pullers[&puller].waiter.is_none();
         }
         match self.check_start(cx, puller) {
-            Ok(true) => self.deliver_pulled(cx, puller),
-            Ok(false) => {}
+            Ok(true) if self.check_deletions(cx, puller) => self.deliver_pulled(cx, puller),
+            Ok(_) => {}
             Err(refusal) => self.fail_puller(cx, puller, refusal.into()),
         }
         self.fetch(cx, puller);

@@ -145,6 +145,15 @@ impl Session {
                 }
                 servers.get(request.rotation % servers.len().max(1)).copied()
             }
+            Ask::Catalog(_) => {
+                let Some(servers) = self.cluster.catalog_servers() else {
+                    let refusal =
+                        Refusal::new(Code::Unsupported, "a node's release serves no lookups");
+                    self.deliver(cx, key, Reply::Refused(refusal));
+                    return true;
+                };
+                servers.get(request.rotation % servers.len().max(1)).copied()
+            }
             fixed => fixed.fixed_target().filter(|at| self.cluster.reaches(*at)),
         };
         let Some(target) = target else {
@@ -163,8 +172,9 @@ impl Session {
 
     fn send_request(&mut self, cx: &mut Cx<'_>, key: Key, target: Endpoint) {
         let request = self.requests.get_mut(&key).expect("the caller has looked it up");
-        if request.target != Some(target) {
-            request.target = Some(target);
+        let before = request.target.replace(target);
+        let is_lookup = matches!(request.ask, Ask::Catalog(_));
+        if before.is_none_or(|before| before != target && !is_lookup) {
             request.renew_patience(cx);
         } else {
             request.wait *= 2;
@@ -207,6 +217,10 @@ impl Session {
                 return self.deliver(cx, key, Reply::Late);
             }
             return self.retarget(cx, key, Duration::ZERO, true);
+        }
+        // Any node's response to a lookup will do, so a retransmission goes to the next one.
+        if request.target.is_some() && matches!(request.ask, Ask::Catalog(_)) {
+            request.rotation = request.rotation.wrapping_add(1);
         }
         self.ready.insert(Item::Request(key));
     }
@@ -315,6 +329,7 @@ impl Session {
             Owner::Commit(key) => self.handle_commit_response(cx, key, reply),
             Owner::Operation(key) => self.handle_operation_response(cx, key, reply),
             Owner::Puller(puller, group) => self.handle_pulled(cx, puller, group, key, reply),
+            Owner::Past(puller) => self.handle_past(cx, puller, reply),
             Owner::Floor => self.handle_id_read_version(cx, reply),
         }
     }

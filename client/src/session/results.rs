@@ -1,6 +1,6 @@
 //! The results of calls.
 
-use common::message::{ClusterView, Rows, StreamState};
+use common::message::{CatalogExcerpt, ClusterView, Rows, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
 
@@ -53,6 +53,7 @@ pub(crate) enum Response {
     ReadVersion(Version),
     Pulled(Pulled),
     Rows(Rows),
+    Catalog(Box<CatalogExcerpt>),
     Trimmed(TrimState),
     /// In the requested order.
     Described(Vec<StreamState>),
@@ -71,7 +72,7 @@ pub(crate) enum Response {
         next_offset: Offset,
     },
     Cursor(Cursor),
-    /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
+    /// Success without a value. For a lookup: the session's own replica is up to date.
     Retained,
     Retention(Vec<(StreamId, Retention)>),
     Enforced(Enforced),

@@ -4,6 +4,7 @@
 //! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
 
 use common::catalog::{Kind, snapshot_name};
+use common::internal::Selector;
 use common::record::Record;
 use common::retention::{Policy, managed};
 use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
@@ -122,7 +123,7 @@ pub async fn delete_below(
     start_offset: Offset,
 ) -> Result<(), Error> {
     refuse_table(handle, stream).await?;
-    let store = handle.catalog(move |catalog| catalog.snapshot_stream(stream)).await?;
+    let store = handle.look_up(vec![Selector::snapshot_of(stream)]).await?.snapshot_stream(stream);
     let Some(store) = store else { return Ok(()) };
     let mut head = Head::read(handle, stream, store).await?;
     let Some(mut snapshot) = head.snapshot.take() else { return Ok(()) };
@@ -140,7 +141,7 @@ pub async fn delete_below(
 }
 
 async fn refuse_table(handle: &SessionHandle, stream: StreamId) -> Result<(), Error> {
-    if handle.catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Table) {
+    if handle.look_up(vec![Selector::Id(stream)]).await?.kind(stream) == Some(Kind::Table) {
         return Err(Error::new(
             Code::WrongKind,
             format!("{stream} is a table, so its rows do not expire"),

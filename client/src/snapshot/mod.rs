@@ -17,6 +17,7 @@ mod manifest;
 pub(crate) mod table_reader;
 mod tables;
 
+use common::internal::Selector;
 use common::message::{Place, StreamState};
 use common::{Code, Offset, StreamId, Version};
 
@@ -112,7 +113,8 @@ impl Snapshot {
     /// # Errors
     /// [`Code::TimedOut`], [`Code::Corrupt`], or [`Code::Unsupported`] for a newer format.
     pub async fn latest(handle: &SessionHandle, stream: StreamId) -> Result<Option<Self>, Error> {
-        let store = handle.catalog(move |catalog| catalog.snapshot_stream(stream)).await?;
+        let store =
+            handle.look_up(vec![Selector::snapshot_of(stream)]).await?.snapshot_stream(stream);
         let Some(store) = store else { return Ok(None) };
         Ok(restarting(|| Head::read(handle, stream, store)).await?.snapshot)
     }

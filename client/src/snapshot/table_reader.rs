@@ -11,7 +11,8 @@
 //!
 //! The caller starts each load, because it decides what happens to the old rows meanwhile.
 
-use common::catalog::{Catalog, Entry, priority_name};
+use common::catalog::{Entry, priority_name};
+use common::internal::Selector;
 use common::message::StreamState;
 use common::{Code, Offset, StreamId, Version};
 
@@ -184,10 +185,12 @@ impl TableReader {
     async fn read_catalog(&mut self) -> Result<(), Error> {
         let Some(table) = &mut self.table else { return Ok(()) };
         let id = table.options.id;
-        let read = move |catalog: &Catalog| {
-            (!catalog.is_deleted(id)).then(|| catalog.find(&priority_name(id)))
-        };
-        table.priority_stream = self.handle.catalog(read).await?.ok_or_else(|| table.deleted())?;
+        let selectors = vec![Selector::Deleted(id), Selector::Name(priority_name(id))];
+        let catalog = self.handle.look_up(selectors).await?;
+        if catalog.is_deleted(id) {
+            return Err(table.deleted());
+        }
+        table.priority_stream = catalog.find(&priority_name(id));
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use common::ages::VersionAges;
-use common::catalog::Catalog;
+use common::internal::Selector;
 use common::message::StreamState;
 use common::{Offset, StreamId, Version};
 
@@ -99,7 +99,7 @@ impl TableCompactor {
         mut defer: impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
     ) -> Result<Vec<(StreamId, Error)>, Error> {
         let tables: Vec<StreamId> =
-            handle.catalog(|catalog: &Catalog| catalog.tables().collect()).await?;
+            handle.look_up(vec![Selector::Tables]).await?.tables().collect();
         self.tables.retain(|table, _| tables.binary_search(table).is_ok());
         let knobs = handle.with(|_, cx| cx.knobs.clone()).await?;
         let settings = Compaction {

@@ -16,15 +16,20 @@
 
 mod fork;
 mod last_cursor;
+pub(crate) mod new_stream;
+pub(crate) mod replica;
 mod reused_offsets;
+mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 pub use self::fork::Fork;
 pub use self::last_cursor::LastCursor;
 pub use self::reused_offsets::ReusedOffsets;
+use self::streams::{Stream, Streams};
 use crate::packed::Compression;
 use crate::record::{Op, Record, decode_block};
 use crate::{Code, Offset, Refusal, StreamId, Version};
@@ -44,6 +49,9 @@ const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
 const COMPRESSION_HEADER: &str = "millrace.compression";
 const SNAPSHOT_PREFIX: &str = "__snapshot/";
+const EXPIRY_PREFIX: &str = "__expiry/";
+/// Each is followed by the id of the stream with which the companion is deleted.
+const COMPANION_PREFIXES: [&str; 4] = [SNAPSHOT_PREFIX, "__import/", "__priority/", EXPIRY_PREFIX];
 const KIND_HEADER: &str = "millrace.kind";
 const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
     ("(idempotency ids)", StreamId::IDS),
@@ -74,6 +82,12 @@ impl Kind {
             Self::Table => "table",
             Self::Internal => "internal",
         }
+    }
+
+    fn from_name(name: &[u8]) -> Option<Self> {
+        [Self::Plain, Self::Table, Self::Internal]
+            .into_iter()
+            .find(|of| of.name().as_bytes() == name)
     }
 
     /// The kind of a stream that was created without the header. Some internal streams predate it.
@@ -175,9 +189,7 @@ impl Entry {
             (None, Some((_, name))) => Some(parse_name(name)?.to_owned()),
             (None, None) => Some(key.clone()),
         };
-        let is_named =
-            |kind: &Kind| header(KIND_HEADER).is_some_and(|(_, name)| name == kind.name());
-        let kind = [Kind::Plain, Kind::Table, Kind::Internal].into_iter().find(is_named);
+        let kind = header(KIND_HEADER).and_then(|(_, name)| Kind::from_name(name));
         let kind = kind.unwrap_or_else(|| Kind::implied_by(name.as_deref()));
         // A later release may add codecs.
         let compression = header(COMPRESSION_HEADER)
@@ -245,7 +257,17 @@ pub fn priority_name(table: StreamId) -> String {
 /// The name of the stream that says when the rows of `table` expire, and is deleted with it.
 #[must_use]
 pub fn expiry_name(table: StreamId) -> String {
-    format!("__expiry/{}", table.0)
+    format!("{EXPIRY_PREFIX}{}", table.0)
+}
+
+fn companion_names(stream: StreamId) -> [String; 4] {
+    COMPANION_PREFIXES.map(|prefix| format!("{prefix}{}", stream.0))
+}
+
+/// The stream whose companion would have this name.
+fn owner_of(name: &str) -> Option<StreamId> {
+    let number = COMPANION_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))?;
+    number.parse().ok().filter(|id: &u64| id.to_string() == number).map(StreamId)
 }
 
 pub(super) fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
@@ -269,16 +291,12 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// All streams up to some version. Lookups show live streams unless they say otherwise.
+/// All streams up to some version. Lookups show live streams unless they say otherwise. A clone shares
+/// the original's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Catalog {
-    by_name: BTreeMap<String, StreamId>,
-    /// Includes deleted streams.
-    by_key: BTreeMap<String, StreamId>,
-    by_id: BTreeMap<StreamId, Entry>,
-    /// Former names and kinds.
-    deleted: BTreeMap<StreamId, (String, Kind)>,
-    forks: BTreeMap<Version, Fork>,
+    streams: Streams,
+    forks: Arc<BTreeMap<Version, Fork>>,
 }
 
 impl Catalog {
@@ -287,8 +305,14 @@ impl Catalog {
     /// # Errors
     /// If the record is invalid or contradicts an earlier one; the catalog is then unchanged.
     pub fn apply(&mut self, record: &Record) -> Result<(), Refusal> {
-        self.insert(Entry::from_record(record)?)?;
-        self.forks.extend(Fork::from_record(record).map(|fork| (fork.version, fork)));
+        self.apply_entry(&Entry::from_record(record)?, record)
+    }
+
+    fn apply_entry(&mut self, entry: &Entry, record: &Record) -> Result<(), Refusal> {
+        self.insert(entry)?;
+        if let Some(fork) = Fork::from_record(record) {
+            Arc::make_mut(&mut self.forks).insert(fork.version, fork);
+        }
         Ok(())
     }
 
@@ -330,37 +354,33 @@ impl Catalog {
         let StreamDefinition { name, stream } = definition;
         let kind = Kind::implied_by(Some(&name));
         let entry = Entry { key: name.clone(), name: Some(name), kind, stream, compression: None };
-        self.insert(entry).expect("names and ids are unique");
+        self.insert(&entry).expect("names and ids are unique");
     }
 
     /// A salvaged catalog has gaps, so a deletion implies the creation, and a reused name the deletion.
-    fn insert(&mut self, entry: Entry) -> Result<(), Refusal> {
-        let (stream, is_deletion) = (entry.stream, entry.is_deletion());
-        if self.find_key(&entry.key) != Some(stream) {
-            self.check_unused(&entry)?;
-            if let Some(name) = &entry.name {
-                if let Some(previous) = self.find(name) {
-                    self.remove(previous);
-                }
-                self.by_name.insert(name.clone(), stream);
+    fn insert(&mut self, entry: &Entry) -> Result<(), Refusal> {
+        let id = entry.stream;
+        if self.streams.any(id).is_some_and(|known| known.key() == entry.key) {
+            if entry.is_deletion() {
+                self.streams.delete(id);
+            } else if let Some(compression) = entry.compression {
+                self.streams.set_compression(id, compression);
             }
-            self.by_key.insert(entry.key.clone(), stream);
-            self.by_id.insert(stream, entry);
-        } else if let Some(live) = self.by_id.get_mut(&stream) {
-            live.compression = entry.compression.or(live.compression);
+            return Ok(());
         }
-        if is_deletion {
-            self.remove(stream);
+        self.check_unused(entry)?;
+        let stream = Stream {
+            name: entry.name.as_deref().unwrap_or(&entry.key).into(),
+            alias: entry.reused_name().map(|_| entry.key.as_str().into()),
+            kind: entry.kind,
+            compression: entry.compression,
+        };
+        if entry.is_deletion() {
+            self.streams.add_deleted(id, stream);
+        } else {
+            self.streams.add_live(id, stream);
         }
         Ok(())
-    }
-
-    fn remove(&mut self, stream: StreamId) {
-        let Some(Entry { key, name, kind, .. }) = self.by_id.remove(&stream) else { return };
-        if let Some(name) = &name {
-            self.by_name.remove(name);
-        }
-        self.deleted.insert(stream, (name.unwrap_or(key), kind));
     }
 
     /// The record that creates `stream` as `name`, whether or not the name was used before.
@@ -372,11 +392,10 @@ impl Catalog {
     /// Like [`Catalog::creation`], for any kind.
     #[must_use]
     pub fn creation_of_kind(&self, name: &str, stream: StreamId, kind: Kind) -> Record {
-        let (mut key, mut attempt) = (name.to_owned(), 0);
-        while self.by_key.contains_key(&key) {
-            key = format!("__reused/{}.{attempt}", stream.0);
-            attempt += 1;
-        }
+        let aliases = (0_u64..).map(|attempt| format!("__reused/{}.{attempt}", stream.0));
+        let mut keys = [name.to_owned()].into_iter().chain(aliases);
+        let key = keys.find(|key| self.find_key(key).is_none());
+        let key = key.expect("there are more keys than streams");
         Entry { key, name: Some(name.to_owned()), kind, stream, compression: None }.to_record()
     }
 
@@ -384,7 +403,7 @@ impl Catalog {
     #[must_use]
     pub fn deletion(&self, stream: StreamId) -> Option<Entry> {
         Some(Entry {
-            key: self.by_id.get(&stream)?.key.clone(),
+            key: self.streams.live(stream)?.key().to_owned(),
             name: None,
             kind: Kind::Plain,
             stream,
@@ -395,17 +414,24 @@ impl Catalog {
     /// The entry that changes the compression of `stream`, if it is live.
     #[must_use]
     pub fn compression_change(&self, stream: StreamId, compression: Compression) -> Option<Entry> {
-        Some(Entry { compression: Some(compression), ..self.by_id.get(&stream)?.clone() })
+        let live = self.streams.live(stream)?;
+        Some(Entry {
+            key: live.key().to_owned(),
+            name: Some(live.name.to_string()),
+            kind: live.kind,
+            stream,
+            compression: Some(compression),
+        })
     }
 
     /// How the stream's new blocks are stored. Snapshots are stored as their stream is.
     #[must_use]
     pub fn compression(&self, stream: StreamId) -> Compression {
         let setting = || {
-            let entry = self.by_id.get(&stream)?;
-            match entry.name.as_deref()?.strip_prefix(SNAPSHOT_PREFIX) {
+            let entry = self.streams.live(stream)?;
+            match entry.name.strip_prefix(SNAPSHOT_PREFIX) {
                 Some(id) if entry.kind == Kind::Internal => {
-                    self.by_id.get(&StreamId(id.parse().ok()?))?.compression
+                    self.streams.live(StreamId(id.parse().ok()?))?.compression
                 }
                 _ => entry.compression,
             }
@@ -434,7 +460,7 @@ impl Catalog {
             let detail = format!("stream {name:?} already exists as {id}");
             return Err(Refusal::new(Code::StreamExists, detail));
         }
-        if name != key && !self.by_key.contains_key(name) {
+        if name != key && self.find_key(name).is_none() {
             let detail =
                 format!("the name {name:?} was never used, so it must be the record's key");
             return Err(Refusal::new(Code::Malformed, detail));
@@ -465,47 +491,47 @@ impl Catalog {
     /// The stream, live or deleted, that was created with this record key.
     #[must_use]
     pub fn find_key(&self, key: &str) -> Option<StreamId> {
-        self.by_key.get(key).copied()
+        self.streams.find_key(key)
     }
 
     /// Whether the stream was deleted.
     #[must_use]
     pub fn is_deleted(&self, stream: StreamId) -> bool {
-        self.deleted.contains_key(&stream)
+        self.streams.deleted(stream).is_some()
     }
 
     /// The deleted streams with their former names, in the order of their ids.
     pub fn deleted(&self) -> impl Iterator<Item = (&str, StreamId)> {
-        self.deleted.iter().map(|(stream, (name, _))| (name.as_str(), *stream))
+        self.streams.deleted_by_id()
     }
 
     /// The kind that a deleted stream had.
     #[must_use]
     pub fn deleted_kind(&self, stream: StreamId) -> Option<Kind> {
-        Some(self.deleted.get(&stream)?.1)
+        Some(self.streams.deleted(stream)?.kind)
     }
 
     /// The stream of a name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<StreamId> {
-        self.by_name.get(name).copied()
+        self.streams.find(name)
     }
 
     /// The name of a stream.
     #[must_use]
     pub fn name(&self, stream: StreamId) -> Option<&str> {
-        self.by_id.get(&stream)?.name.as_deref()
+        Some(&self.streams.live(stream)?.name)
     }
 
     /// The kind of a stream.
     #[must_use]
     pub fn kind(&self, stream: StreamId) -> Option<Kind> {
-        Some(self.by_id.get(&stream)?.kind)
+        Some(self.streams.live(stream)?.kind)
     }
 
     /// The tables, in the order of their ids.
     pub fn tables(&self) -> impl Iterator<Item = StreamId> {
-        self.by_id.values().filter(|entry| entry.kind == Kind::Table).map(|entry| entry.stream)
+        self.streams.tables()
     }
 
     /// The stream that holds the snapshots of `stream`.
@@ -516,9 +542,7 @@ impl Catalog {
 
     /// The internal streams that belong to `stream`, and are deleted with it.
     pub fn companions(&self, stream: StreamId) -> impl Iterator<Item = StreamId> + Clone {
-        [snapshot_name(stream), import_name(stream), priority_name(stream), expiry_name(stream)]
-            .into_iter()
-            .filter_map(|name| self.find_internal(&name))
+        companion_names(stream).into_iter().filter_map(|name| self.find_internal(&name))
     }
 
     /// The internal stream with this name.
@@ -528,22 +552,33 @@ impl Catalog {
 
     /// The companions of deleted streams. A compaction that races with the deletion leaves one.
     pub fn orphans(&self) -> impl Iterator<Item = StreamId> {
-        self.deleted.keys().flat_map(|stream| self.companions(*stream))
+        let all = COMPANION_PREFIXES.into_iter().flat_map(|prefix| self.with_prefix(prefix));
+        let owners = all.filter_map(|(name, _)| owner_of(name));
+        let deleted = BTreeSet::from_iter(owners.filter(|owner| self.is_deleted(*owner)));
+        deleted.into_iter().flat_map(|stream| self.companions(stream))
     }
 
     /// Whether the stream is a live user stream or a system stream.
     #[must_use]
     pub fn contains(&self, stream: StreamId) -> bool {
-        stream.is_system() || self.by_id.contains_key(&stream)
+        stream.is_system() || self.streams.live(stream).is_some()
     }
 
     /// The smallest id above those of all streams, live or deleted; if there is none, the smallest unused id.
     #[must_use]
     pub fn next_id(&self) -> StreamId {
-        let last = self.by_id.keys().next_back().max(self.deleted.keys().next_back());
-        let first = last.and_then(|last| last.0.checked_add(1)).unwrap_or(StreamId::FIRST_USER.0);
+        self.next_id_after(None)
+    }
+
+    /// Like [`Catalog::next_id`], but also above an id that is being created.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_id_after(&self, pending: Option<StreamId>) -> StreamId {
+        let last = self.streams.last_id().max(pending);
+        let above = last.and_then(|last| last.0.checked_add(1)).map(|first| first..=u64::MAX);
+        let mut ids = above.into_iter().flatten().chain(StreamId::FIRST_USER.0..).map(StreamId);
         let is_unused = |id: &StreamId| !self.contains(*id) && !self.is_deleted(*id);
-        (first..=u64::MAX).map(StreamId).find(is_unused).expect("there are more ids than streams")
+        ids.find(is_unused).expect("there are more ids than streams")
     }
 
     /// Every stream that may have records, by id: also the system streams, and the deleted ones, which keep
@@ -556,7 +591,42 @@ impl Catalog {
 
     /// All definitions in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, StreamId)> {
-        self.by_name.iter().map(|(name, stream)| (name.as_str(), *stream))
+        self.with_prefix("")
+    }
+
+    /// The live streams whose names start with `prefix`, by name.
+    #[doc(hidden)]
+    pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, StreamId)> {
+        self.streams.live_from(prefix).take_while(move |(name, _)| name.starts_with(prefix))
+    }
+
+    /// The deleted streams whose names started with `prefix`, by name and then by id.
+    #[doc(hidden)]
+    pub fn deleted_with_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (&'a str, StreamId)> {
+        self.streams.deleted_from(prefix).take_while(move |(name, _)| name.starts_with(prefix))
+    }
+
+    /// The deleted streams that had the name of this live one, oldest first.
+    #[doc(hidden)]
+    pub fn predecessors(&self, stream: StreamId) -> impl Iterator<Item = StreamId> {
+        self.name(stream).into_iter().flat_map(|name| self.streams.deleted_named(name))
+    }
+
+    /// The name that a deleted stream had.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deleted_name(&self, stream: StreamId) -> Option<&str> {
+        Some(&self.streams.deleted(stream)?.name)
+    }
+
+    /// The numbers of live and of deleted streams.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counts(&self) -> (usize, usize) {
+        self.streams.counts()
     }
 }
 

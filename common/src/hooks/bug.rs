@@ -176,6 +176,7 @@ bugs! {
         ["I24" "I21" "archive" "workload"],
     EvictedUnshared "E09" "A log server evicts to an archive that another node cannot read." ["I24"],
     EvictedUnverified "E10" "A log server evicts blocks whose object is lost or damaged." ["I23"],
+    LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["workload"],
 }
 
 /// The set of active injected bugs.

@@ -20,6 +20,7 @@
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! client  --ReadRows--> node                  --Rows--> client
+//! client  --ReadCatalog--> node               --CatalogExcerpt--> client
 //! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
@@ -33,6 +34,7 @@
 
 mod append_batch;
 mod balance;
+pub(crate) mod catalog;
 mod client;
 mod configure;
 mod copy;
@@ -48,6 +50,8 @@ mod rows;
 
 pub use append_batch::AppendBatch;
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
+#[doc(hidden)]
+pub use catalog::{CatalogExcerpt, ReadCatalog};
 pub use client::{
     ChangeMember, ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Describe,
     Described, FindCluster, FindId, FoundId, FoundSection, IdFound, Join, Joined, LaneOrder,
@@ -236,6 +240,8 @@ messages! {
     151 MoveReport Control boxed,
     152 MoveCopy Pull boxed,
     160 CopiedWithEvictions Pull boxed,
+    170 ReadCatalog Pull boxed,
+    171 CatalogExcerpt Pull boxed,
 }
 
 impl Message {
@@ -255,6 +261,7 @@ impl Message {
             Self::MemberChanged(reply) => reply.request,
             Self::Joined(reply) => reply.request,
             Self::Rows(reply) => reply.request,
+            Self::CatalogExcerpt(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

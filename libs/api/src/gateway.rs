@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use common::Knobs;
+use common::internal::Selector;
 use millrace_client::{Code, Database, Error, Limits, Result, Stream, StreamId, Table, Version};
 
 /// Memory for one table, and for all. Other tables are read from the nodes that serve them.
@@ -59,10 +60,10 @@ impl Gateway {
                 let ids = Vec::from_iter(
                     self.state().streams.iter().map(|(name, of)| (name.clone(), of.id())),
                 );
-                let deleted = self.db.session().catalog(|catalog| {
-                    Vec::from_iter(ids.into_iter().filter(|(_, id)| catalog.is_deleted(*id)))
-                });
-                deleted.await?.iter().for_each(|(name, _)| self.forget(name));
+                let selectors = ids.iter().map(|(_, id)| Selector::Deleted(*id)).collect();
+                let catalog = self.db.session().look_up(selectors).await?;
+                let deleted = ids.iter().filter(|(_, id)| catalog.is_deleted(*id));
+                deleted.for_each(|(name, _)| self.forget(name));
                 call().await
             }
             result => result,
@@ -116,13 +117,10 @@ impl Gateway {
         let id = self.stream(name).await?.id();
         let mut since = self.state().named_since.get(&id).copied();
         if since.is_none() {
-            let name = name.to_owned();
-            let was_used = self
-                .db
-                .session()
-                .catalog(move |catalog| catalog.deleted().any(|(of, _)| of == name));
-            let found =
-                if was_used.await? { self.db.latest_version().await? } else { Version::ZERO };
+            let selectors = vec![Selector::Deleted(id), Selector::Predecessors(id)];
+            let catalog = self.db.session().look_up(selectors).await?;
+            let was_used = catalog.is_deleted(id) || catalog.predecessors(id).next().is_some();
+            let found = if was_used { self.db.latest_version().await? } else { Version::ZERO };
             let known = &mut self.state().named_since;
             if known.len() >= NAMES_MAX {
                 known.clear();

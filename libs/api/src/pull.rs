@@ -191,9 +191,8 @@ impl Pull {
         if self.last < Version::MAX || self.db.clock().now() < self.next_topic_check {
             return Ok(Vec::new());
         }
-        let ids = self.names.keys().copied().collect();
-        let topics =
-            self.db.session().catalog(move |catalog| incomplete_topics(catalog, &ids)).await;
+        let names = self.names.values().map(|name| &**name).collect();
+        let topics = incomplete_topics(self.db.session(), &names).await;
         self.next_topic_check = self.db.clock().now() + TOPIC_CHECK_INTERVAL;
         match topics {
             // A pull outlasts an outage.

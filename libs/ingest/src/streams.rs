@@ -4,6 +4,7 @@ use anyhow::Result;
 use client::async_client::Client;
 use client::{Batch, Delivered, RecordRun, row, snapshot};
 use common::catalog::{Kind, check_name};
+use common::internal::Selector;
 use common::message::StreamState;
 use common::record::{Op, Record};
 use common::retention::Policy;
@@ -48,7 +49,8 @@ pub(crate) async fn ensure_internal(client: &Client, name: &str) -> Result<Strea
 
 /// The kind of a stream that is to receive rows. Refuses an internal one.
 pub(crate) async fn target_kind(client: &Client, stream: StreamId) -> Result<Kind> {
-    let read = || async { Ok(client.handle().catalog(move |catalog| catalog.kind(stream)).await?) };
+    let read =
+        || async { Ok(client.handle().look_up(vec![Selector::Id(stream)]).await?.kind(stream)) };
     let kind = retry(read).await?.unwrap_or_default();
     if kind == Kind::Internal {
         return Err(

@@ -10,7 +10,6 @@ use common::message::{
     StatusReply,
 };
 use common::{Code, Endpoint, Epoch, Event, Note, RequestId, Role, Version};
-use proxy::Proxy;
 use resolver::role::Resolver;
 use sequencer::leader::Leader;
 use sequencer::versions::Sequencer;
@@ -41,7 +40,12 @@ impl Node {
             Message::NodeHeartbeat(heartbeat) => self.handle_heartbeat(s, from.peer(), *heartbeat),
             Message::CommitProbe(probe) => self.send_as_node(s, from, epoch, probe.reply().into()),
             Message::PullProbe(probe) => self.send_as_node(s, from, epoch, probe.reply().into()),
-            Message::Refused(_) => {}
+            Message::ReadCatalog(_)
+            | Message::Pulling(_)
+            | Message::Pulled(_)
+            | Message::Refused(_) => {
+                self.with_catalog(s, |catalog, cx| catalog.handle_message(cx, from, message));
+            }
             other => {
                 let why = (epoch, Code::NotHere);
                 self.refuse(s, Role::Node, from, &other, why, "not a node's message");
@@ -204,6 +208,7 @@ impl Node {
         }
         let was_serving = self.serving_epoch().is_some();
         self.earlier_commits = self.commit_count();
+        self.with_catalog(s, |catalog, cx| catalog.begin_epoch(cx, &plan));
         self.hosted = Some(Hosted {
             plan,
             sequencer: None,
@@ -227,7 +232,8 @@ impl Node {
                 hosted.sequencer.insert(Sequencer::new(plan)).start(&mut cx);
             }
             Role::Proxy(index) if !hosted.proxies.contains_key(&index) => {
-                hosted.proxies.insert(index, HostedProxy::start(&mut cx, Proxy::new(plan, index)));
+                let proxy = self.catalog.new_proxy(plan, index);
+                hosted.proxies.insert(index, HostedProxy::start(&mut cx, proxy));
             }
             Role::Resolver(index) if !hosted.resolvers.contains_key(&index) => {
                 hosted.resolvers.entry(index).or_insert(Resolver::new(plan, index)).start(&mut cx);
@@ -263,6 +269,7 @@ impl Node {
                 let message = serve.clone().into();
                 self.with_epoch_role(s, role, Event::Message { from, epoch, message });
             }
+            self.with_catalog(s, |catalog, cx| catalog.follow(cx, &serve.plan));
             self.note(s, Role::Node, Note::Serving { epoch: serve.plan.epoch });
             self.tell_watchers(s);
         }

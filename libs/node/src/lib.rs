@@ -41,6 +41,7 @@ use common::wire::Envelope;
 use common::{Endpoint, Epoch, IdScope, NodeId, Output, Peer, Role, Time, Timer};
 use logserver::LogServer;
 use proxy::Proxy;
+use proxy::internal::CatalogServer;
 use resolver::role::Resolver;
 use sequencer::leader::{Leader, Topology};
 use sequencer::versions::Sequencer;
@@ -68,6 +69,8 @@ pub struct TimerKey {
 const LOCAL_MESSAGES_MAX: usize = 1024;
 /// The node's timer for handling the remaining local messages.
 const CONTINUE: Timer = Timer(0);
+/// The timer of the node's catalog server.
+const CATALOG: Timer = Timer(2);
 
 /// The roles of one epoch that run on this node.
 #[derive(Clone, Debug)]
@@ -87,6 +90,7 @@ pub struct Node {
     log_server: LogServer,
     leader: Option<Leader>,
     hosted: Option<Hosted>,
+    catalog: CatalogServer,
     /// See [`Node::with_proxy_jobs`].
     job_bytes_min: Option<u64>,
     /// Of the proxies of earlier epochs.
@@ -127,6 +131,7 @@ impl Node {
             log_server: log_server(peer.node),
             leader: topology.map(Leader::new),
             hosted: None,
+            catalog: CatalogServer::new(CATALOG),
             job_bytes_min: None,
             earlier_commits: 0,
             local: VecDeque::new(),

@@ -101,6 +101,13 @@ impl Node {
         self.earlier_commits + current.sum::<u64>()
     }
 
+    pub(crate) fn share_catalog(&mut self) {
+        let mut all = self.hosted.iter().flat_map(|hosted| hosted.proxies.values());
+        if let Some(proxy) = all.find_map(|of| of.proxy.as_deref()) {
+            self.catalog.share_with(proxy);
+        }
+    }
+
     pub(crate) fn present_proxies(&self) -> impl Iterator<Item = &Proxy> {
         let all = self.hosted.iter().flat_map(|hosted| hosted.proxies.values());
         all.filter_map(|of| of.proxy.as_deref())

@@ -21,6 +21,7 @@ const SCHEMA: u64 = 1;
 /// combines it with [`Readiness`](crate::Readiness).
 #[must_use]
 pub fn status(node: &Node, now: Time) -> status::Status {
+    let (streams, deleted_streams) = node.catalog.counts();
     status::Status {
         schema: SCHEMA,
         node: node.peer.node.to_string(),
@@ -35,6 +36,7 @@ pub fn status(node: &Node, now: Time) -> status::Status {
         proxies: node.proxies(now),
         resolvers: node.resolvers(),
         log: node.log(now),
+        catalog: status::Catalog { streams, deleted_streams },
         connectivity: node.connectivity(),
         replica_shortage: node.replica_shortage().map(|refusal| refusal.detail),
         ..Default::default()

@@ -6,10 +6,11 @@ use common::{
     Code, Cx, Endpoint, Epoch, Event, Incarnation, Output, Peer, Refusal, RequestId, Role, Timer,
 };
 use logserver::LogServer;
+use proxy::internal::CatalogServer;
 use sequencer::leader::Leader;
 
 use crate::internal::{Action, Context};
-use crate::{CONTINUE, LOCAL_MESSAGES_MAX, Node, TimerKey};
+use crate::{CATALOG, CONTINUE, LOCAL_MESSAGES_MAX, Node, TimerKey};
 
 impl Node {
     /// The bytes of blocks that this node has received for catch-up, rebuilds and moves.
@@ -152,6 +153,7 @@ impl Node {
         let event = Event::Timer(key.timer);
         match key.role {
             Role::Node if key.timer == crate::health::TICK => self.handle_tick(s),
+            Role::Node if key.timer == CATALOG => self.with_catalog(s, CatalogServer::handle_timer),
             // `CONTINUE` needs no handler, because `step` drains the local messages after every event.
             Role::Node | Role::Client => {}
             Role::LogServer => self.with_log_server(s, |log_server, cx| log_server.step(cx, event)),
@@ -195,6 +197,17 @@ impl Node {
         let mut out = core::mem::take(&mut self.outputs);
         run(&mut self.log_server, &mut role_cx(s, self.peer, Role::LogServer, &mut out));
         self.carry_out(s, Role::LogServer, Epoch::ZERO, out);
+    }
+
+    pub(crate) fn with_catalog(
+        &mut self,
+        s: &mut Context<'_>,
+        run: impl FnOnce(&mut CatalogServer, &mut Cx<'_>),
+    ) {
+        self.share_catalog();
+        let mut out = core::mem::take(&mut self.outputs);
+        run(&mut self.catalog, &mut role_cx(s, self.peer, Role::Node, &mut out));
+        self.carry_out(s, Role::Node, Epoch::ZERO, out);
     }
 
     pub(crate) fn with_leader(
@@ -288,6 +301,7 @@ const fn is_for_clients(message: &Message) -> bool {
             | Message::Describe(_)
             | Message::FindId(_)
             | Message::Locate(_)
+            | Message::ReadCatalog(_)
             | Message::FindCluster(_)
             | Message::Status(_)
             | Message::ChangeMember(_)
@@ -315,6 +329,7 @@ pub const fn request_of(message: &Message) -> RequestId {
         Message::Configure(request) => request.request,
         Message::Join(request) => request.request,
         Message::ReadRows(request) => request.request,
+        Message::ReadCatalog(request) => request.request,
         _ => RequestId::ZERO,
     }
 }

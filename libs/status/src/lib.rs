@@ -38,6 +38,7 @@ objects! {
         proxies: Vec<Proxy> [summary],
         resolvers: Vec<Resolver>,
         log: Log [summary],
+        catalog: Catalog,
         connectivity: Option<Connectivity>,
         replica_shortage: Option<String>,
         // The shell adds the rest.
@@ -63,6 +64,8 @@ objects! {
         health: Option<Health>,
         process: Process,
     }
+
+    struct Catalog { streams: usize, deleted_streams: usize }
 }
 
 /// Other crates call these instead of serde, so that its code is compiled once.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use client::{Transaction, conflict_key};
 use common::ages::VersionAges;
 use common::catalog::{Catalog, expiry_name};
+use common::internal::Selector;
 use common::message::{Row, RowQuery};
 use common::{Knobs, StreamId};
 use millrace_client::{Code, Database, Error, Result, Table};
@@ -59,7 +60,8 @@ impl Expirer {
             };
             BTreeMap::from_iter(catalog.tables().filter_map(entry))
         };
-        let (tables, mut failed) = (db.session().catalog(list).await?, Vec::new());
+        let tables = list(&db.session().look_up(vec![Selector::all_expiries()]).await?);
+        let mut failed = Vec::new();
         self.scans.retain(|setting, _| tables.contains_key(setting));
         self.retry_at.retain(|_, at| *at > db.clock().now());
         for (setting, (id, name)) in tables {

@@ -8,6 +8,7 @@ use core::time::Duration;
 use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
 use client::{Error, Pulled, RecordRun};
 use common::catalog::{Catalog, Fork, Kind};
+use common::internal::Selector;
 use common::{Code, StreamId, Version};
 use futures_channel::mpsc;
 use futures_util::StreamExt;
@@ -146,7 +147,8 @@ impl Follower<'_> {
             let forks = catalog.forks().map(|fork| Fork::new(fork.restored, fork.version));
             (catalog.kind(id) == Some(Kind::Table)).then(|| Vec::from_iter(forks))
         };
-        let forks = session.catalog(read).await?.ok_or_else(|| self.unknown())?;
+        let forks =
+            read(&session.look_up(vec![Selector::Id(id)]).await?).ok_or_else(|| self.unknown())?;
         let fork = forks.last().map_or(0, |fork| fork.version.0);
         self.table.borrow_mut().forks = forks;
         Ok([session.log_id().await?.ok_or_else(|| self.unknown())?, fork])

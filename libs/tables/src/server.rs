@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::{Error, View, snapshot};
+use common::internal::Selector;
 use common::message::{ReadRows, Rows};
 use common::{Code, NodeId, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
@@ -135,7 +136,8 @@ impl Shared {
     /// Of the tables that clients would read here, those that are not served or are halfway to being idle.
     async fn large_tables(&self) -> Result<Vec<StreamId>, Error> {
         let (session, node) = (self.db.session(), self.settings.node);
-        let mut ids = session.catalog(|catalog| Vec::from_iter(catalog.tables())).await?;
+        let catalog = session.look_up(vec![Selector::Tables, Selector::all_snapshots()]).await?;
+        let mut ids = Vec::from_iter(catalog.tables());
         let is_due = |table: &Rc<RefCell<Table>>| {
             table.borrow().needed_at + IDLE_MAX / 2 < self.db.clock().now()
         };
@@ -143,8 +145,7 @@ impl Shared {
         let own = session.with(move |session, _| {
             ids.retain(|id| session.is_table_server(node, *id));
             Vec::from_iter(
-                ids.into_iter()
-                    .map(|id| [id, session.known_catalog().snapshot_stream(id).unwrap_or(id)]),
+                ids.into_iter().map(|id| [id, catalog.snapshot_stream(id).unwrap_or(id)]),
             )
         });
         let (mut large, bytes_min) = (Vec::new(), Limits::default().table_load_bytes_max as u64);

@@ -49,7 +49,7 @@ fn a_probe_is_refused_only_once_the_view_has_caught_up() {
 #[test]
 fn a_view_below_the_recovery_version_is_not_trusted() {
     let (mut world, _) = deleted();
-    world.proxies[1].catalog.through = RV.minus_saturating(1);
+    world.proxies[1].catalog.follower.replica.through = RV.minus_saturating(1);
     assert_eq!(code(&after_catching_up(&mut world, &append(1, "late"))), Some(Code::UnknownStream));
 }
 

@@ -145,12 +145,13 @@ impl LogServer {
 
     fn answer_pulls(&mut self, cx: &mut Cx<'_>) {
         for waiting in core::mem::take(&mut self.pulls) {
-            let Pull { request, after, ref streams, .. } = waiting.pull;
+            let Pull { request, after, want, ref streams, .. } = waiting.pull;
             let through = self.known_committed.max(after);
             let news = self.versions.range(after.plus(1)..through.plus(1).max(after.plus(1)));
             let mut news = news.flat_map(|(_, (_, blocks))| blocks);
             let is_news = news.any(|block| streams.contains(&block.stream));
-            if !is_news && cx.now < waiting.until {
+            let is_wanted = after < want && want <= through;
+            if !is_news && !is_wanted && cx.now < waiting.until {
                 self.pulls.push(waiting);
                 continue;
             }

@@ -2,6 +2,7 @@
 //! seeded network that delays, duplicates, reorders and loses messages.
 
 mod cases;
+mod catalog_server;
 mod deletion;
 mod lanes;
 mod log;

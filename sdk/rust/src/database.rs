@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use client::handle::SessionHandle;
+use common::catalog::Catalog;
+use common::internal::Selector;
 use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
 use futures_util::future::{BoxFuture, Either, select};
 
@@ -119,10 +121,12 @@ impl Database {
         if version == Version::ZERO {
             return Ok(());
         }
-        let check = || async {
-            Ok(self.0.session.catalog(move |catalog| catalog.check_position(version)).await??)
-        };
-        self.retrying(check).await
+        Ok(self.look_up(Vec::new()).await?.check_position(version).map_err(client::Error::from)?)
+    }
+
+    /// The selected streams, and the restores.
+    pub(crate) async fn look_up(&self, selectors: Vec<Selector>) -> Result<Catalog> {
+        self.retrying(|| self.0.session.look_up(selectors.clone())).await
     }
 
     /// Repeats an idempotent call while its error may pass, for up to [`Limits::timeout`].

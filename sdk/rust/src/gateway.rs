@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use client::handle::SessionHandle;
 use common::Knobs;
-use common::catalog::{Catalog, Kind, check_name};
+use common::catalog::{Kind, check_name};
+use common::internal::Selector;
 use common::message::{ReadRows, Rows};
 use futures_util::future::BoxFuture;
 
@@ -42,15 +43,9 @@ impl Database {
 
     pub async fn find_all(&self, names: &[String]) -> Result<Vec<Stream>> {
         names.iter().try_for_each(|name| check_name(name)).map_err(client::Error::from)?;
-        let find = || {
-            let names = names.to_vec();
-            self.0.session.catalog(move |catalog: &Catalog| {
-                Vec::from_iter(
-                    names.iter().map(|name| catalog.find(name).map(|id| (id, catalog.kind(id)))),
-                )
-            })
-        };
-        let found = self.retrying(find).await?;
+        let selectors = names.iter().cloned().map(Selector::Name).collect();
+        let catalog = self.look_up(selectors).await?;
+        let found = names.iter().map(|name| catalog.find(name).map(|id| (id, catalog.kind(id))));
         let streams = names.iter().zip(found).map(|(name, found)| match found {
             Some((id, Some(kind))) if kind != Kind::Internal => {
                 Ok(Stream::new(self, id, name, kind))

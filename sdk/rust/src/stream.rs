@@ -4,7 +4,8 @@ use core::ops::Range;
 use core::time::Duration;
 use std::sync::{Arc, Weak};
 
-use common::catalog::{API_OUTCOMES, Catalog, Kind};
+use common::catalog::{API_OUTCOMES, Kind};
+use common::internal::Selector;
 use common::message::{Place, StreamState};
 use common::retention::Policy;
 
@@ -86,32 +87,25 @@ impl Database {
 
     /// The streams whose names start with `prefix`, those of tables included, in the order of their names.
     pub async fn streams_with_prefix(&self, prefix: &str) -> Result<Vec<Stream>> {
-        let catalog = self.retrying(|| self.0.session.catalog(Catalog::clone)).await?;
-        let found =
-            catalog.iter().filter(|(name, _)| name.starts_with(prefix)).filter_map(|(name, id)| {
-                let kind = catalog
-                    .kind(id)
-                    .filter(|kind| *kind != Kind::Internal && name != API_OUTCOMES)?;
-                Some(Stream::new(self, id, name, kind))
-            });
+        let catalog = self.look_up(vec![Selector::Prefix(prefix.to_owned())]).await?;
+        let found = catalog.with_prefix(prefix).filter_map(|(name, id)| {
+            let kind =
+                catalog.kind(id).filter(|kind| *kind != Kind::Internal && name != API_OUTCOMES)?;
+            Some(Stream::new(self, id, name, kind))
+        });
         Ok(found.collect())
     }
 
     /// The former names and the ids of the deleted streams and tables under `prefix`, by id.
     #[doc(hidden)]
     pub async fn deleted_with_prefix(&self, prefix: &str) -> Result<Vec<(String, StreamId)>> {
-        let find = || {
-            let prefix = prefix.to_owned();
-            self.0.session.catalog(move |catalog| {
-                let matching = catalog.deleted().filter(|(name, id)| {
-                    name.starts_with(&prefix)
-                        && *name != API_OUTCOMES
-                        && catalog.deleted_kind(*id) != Some(Kind::Internal)
-                });
-                Vec::from_iter(matching.map(|(name, id)| (name.to_owned(), id)))
-            })
-        };
-        self.retrying(find).await
+        let catalog = self.look_up(vec![Selector::DeletedPrefix(prefix.to_owned())]).await?;
+        let matching = catalog.deleted_with_prefix(prefix).filter(|(name, id)| {
+            *name != API_OUTCOMES && catalog.deleted_kind(*id) != Some(Kind::Internal)
+        });
+        let mut found = Vec::from_iter(matching.map(|(name, id)| (name.to_owned(), id)));
+        found.sort_unstable_by_key(|(_, id)| *id);
+        Ok(found)
     }
 
     /// Appends one event, exactly once. For several, use [`Transaction::append`](crate::Transaction::append).
@@ -131,10 +125,8 @@ impl Database {
     /// makes this check, and logs the warning through `tracing`.
     pub async fn check_offset(&self, stream: &Stream, offset: Offset) -> Result<Option<String>> {
         let id = stream.id_in(self)?;
-        let check = || async {
-            Ok(self.0.session.catalog(move |catalog| catalog.check_offset(id, offset)).await??)
-        };
-        self.retrying(check).await
+        let catalog = self.look_up(Selector::for_offsets_of(id).into()).await?;
+        Ok(catalog.check_offset(id, offset).map_err(client::Error::from)?)
     }
 
     /// Sets when records are deleted.
@@ -193,8 +185,10 @@ impl Database {
         // Waits until the log server knows of every acknowledged record.
         let end = self.describe(stream, self.latest_version().await?).await?.next_offset;
         // The largest offset means "after everything", and so does any beyond the end without a restore.
-        let is_restored = || self.0.session.catalog(Catalog::is_restored);
-        if offset > end && offset < Offset(u64::MAX) && self.retrying(is_restored).await? {
+        if offset > end
+            && offset < Offset(u64::MAX)
+            && self.look_up(Vec::new()).await?.is_restored()
+        {
             let detail =
                 format!("{stream} ends at {end}, so a restore may have taken {offset} back");
             return Err(Error::new(Code::AbandonedVersion, detail));

@@ -192,11 +192,10 @@ async fn look_up<'a>(
     for name in &args.streams {
         names.entry(find_stream(client, name).await?).or_insert(name.as_str());
     }
-    let ids = names.keys().copied().collect();
-    let topics =
-        client.handle().with(move |session, _| incomplete_topics(session.known_catalog(), &ids));
-    // Looking up a name has brought the catalog up to date.
-    for topic in topics.await? {
+    // A pull by id needs no proxy.
+    let named = names.iter().filter(|(id, name)| id.to_string() != **name).map(|(_, name)| *name);
+    let topics = incomplete_topics(client.handle(), &named.collect()).await;
+    for topic in topics.unwrap_or_default() {
         tracing::warn!("{}", incomplete_topic_warning(&topic));
     }
     Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))

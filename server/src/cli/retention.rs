@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
 use client::{CursorStart, NewCursor};
+use common::internal::Selector;
 use common::message::Place;
 use common::retention::{Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
@@ -335,7 +336,8 @@ impl PullCursor {
         name: &str,
     ) -> Result<(Self, Version)> {
         let session = client.handle();
-        if let Some(store) = session.catalog(move |catalog| catalog.snapshot_stream(stream)).await?
+        if let Some(store) =
+            session.look_up(vec![Selector::snapshot_of(stream)]).await?.snapshot_stream(stream)
             && session.retention(store).await?.cursors.contains_key(name)
         {
             let detail =

@@ -6,6 +6,7 @@ use cli_support::units;
 use client::Error;
 use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
+use common::internal::Selector;
 use common::packed::Compression;
 use common::{Code, Version};
 use serde_json::json;
@@ -183,7 +184,9 @@ async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId
         );
         return Err(Error::new(Code::BadName, detail).into());
     }
-    if client.handle().catalog(move |catalog| catalog.kind(stream)).await? == Some(Kind::Internal) {
+    if client.handle().look_up(vec![Selector::Id(stream)]).await?.kind(stream)
+        == Some(Kind::Internal)
+    {
         return Err(Error::new(
             Code::SystemStream,
             format!("stream {name:?} is managed by Millrace"),

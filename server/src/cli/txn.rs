@@ -7,7 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::async_client::Client;
 use client::{Transaction, conflict_key};
-use common::catalog::{Catalog, Kind};
+use common::catalog::Kind;
+use common::internal::Selector;
 use common::{Code, IdempotencyId, Refusal, StreamId, Version};
 use serde_json::json;
 
@@ -300,8 +301,7 @@ async fn tables_to_read(
     client: &Client,
     updates: impl Fn(StreamId) -> bool,
 ) -> Result<Vec<StreamId>> {
-    let select = |catalog: &Catalog| Vec::from_iter(catalog.tables());
-    let all = client.handle().catalog(select).await?;
+    let all = Vec::from_iter(client.handle().look_up(vec![Selector::Tables]).await?.tables());
     let version = client.read_version().await?;
     let is_denied = async |tables: &[StreamId]| {
         let mut pull = client.pull(tables.to_vec(), version.minus_saturating(1)).await?;

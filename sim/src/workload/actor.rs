@@ -281,14 +281,8 @@ impl Process for Actor {
         self.with_session(step, |actor, cx| match input {
             Input::Boot => actor.begin(now),
             Input::Connected { node, me } => {
-                actor.io.session.connected(cx, node, me.endpoint(Role::Client));
-                // Some connections lead to an earlier release, as during an upgrade.
-                if actor.writer.is_some()
-                    && actor.io.shared.borrow().has_batches_and_jobs()
-                    && !me.incarnation.0.is_multiple_of(4)
-                {
-                    actor.io.session.set_protocol(node.node, common::wire::PROTOCOL);
-                }
+                let protocol = actor.io.shared.borrow().protocol_of(me.incarnation);
+                actor.io.session.connected_with(cx, node, me.endpoint(Role::Client), protocol);
             }
             Input::DialFailed(node) => actor.redial(now, node),
             Input::PeerDown(peer) => {

@@ -222,6 +222,13 @@ impl Shared {
         self.seed % 3 == 2
     }
 
+    /// The protocol of a client's connection. In half of the seeds some lead to the first release, as during
+    /// an upgrade.
+    pub(crate) const fn protocol_of(&self, connection: common::Incarnation) -> u16 {
+        let is_old = self.seed % 2 == 1 && connection.0.is_multiple_of(4);
+        if is_old { common::wire::PROTOCOL_MIN } else { common::wire::PROTOCOL }
+    }
+
     /// Writers delete no streams in this run.
     pub(crate) const fn forbid_deletions(&mut self) {
         self.deletions.is_off = true;

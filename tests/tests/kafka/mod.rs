@@ -269,6 +269,30 @@ fn requests_without_acks_are_stored_after_a_response_has_failed() {
 }
 
 #[test]
+fn a_topic_is_created_while_a_client_creates_streams_without_a_pause() {
+    let (_directory, node, mut wire) = start(&[]);
+    let is_done = std::sync::atomic::AtomicBool::new(false);
+    let create = async |client: &Client, caller| {
+        for number in (0..).take_while(|_| !is_done.load(std::sync::atomic::Ordering::Relaxed)) {
+            client.create_stream(&format!("order-{caller}-{number}")).await.unwrap();
+        }
+    };
+    let created = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            run(async {
+                let client = node.client().await;
+                futures_util::future::join_all((0..64).map(|caller| create(&client, caller))).await
+            })
+        });
+        wait_until(|| node.cli(&["status"]).one_json()["catalog"]["streams"].as_u64() > Some(200));
+        let created = ["a", "b", "c"].map(|name| metadata(&mut wire, name).topics[0].error_code);
+        is_done.store(true, std::sync::atomic::Ordering::Relaxed);
+        created
+    });
+    assert_eq!(created, [0; 3]);
+}
+
+#[test]
 fn a_recreated_topic_has_a_new_id() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     let mut describe = |topic| {

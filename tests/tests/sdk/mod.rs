@@ -1,6 +1,7 @@
 //! `millrace-client` against real nodes.
 
 mod api;
+mod catalog;
 mod consumers;
 mod engines;
 mod examples;

@@ -1,7 +1,8 @@
-//! The state of catalog operations, and the session's copy of the catalog.
+//! The state of catalog operations, and what the session knows of the catalog.
 
-use common::catalog::{Catalog, Kind};
-use common::{StreamId, Version};
+use common::internal::{CatalogReplica, NewStream, Selector};
+use common::message::{CatalogExcerpt, ReadCatalog};
+use common::{RequestId, StreamId, Version};
 
 use crate::session::deletion::state::Deletion;
 use crate::session::ids::PullerId;
@@ -9,30 +10,72 @@ use crate::session::ids::PullerId;
 /// The catalog operation that a call requests.
 #[derive(Clone, Debug)]
 pub(in crate::session) enum Want {
+    /// Brings the session's own replica up to date.
+    Replicate,
+    Lookup(Vec<Selector>),
     List,
     Resolve(String),
-    Create(String, Kind),
+    Create(NewStream, IdSource),
+    /// Finds the id that a proxy has assigned in the commit of this version.
+    Created(String, Version),
     ListDeleted,
     Delete(Box<Deletion>),
+}
+
+/// Who chooses the id of a new stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::session) enum IdSource {
+    Proxy,
+    /// The proxy's release cannot. With the id of the last attempt.
+    Session(StreamId),
 }
 
 /// The progress of a catalog call.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct CatalogWork {
     pub(in crate::session) want: Want,
-    /// The catalog must be followed through this version before the call proceeds.
     pub(in crate::session) read_version: Option<Version>,
-    /// The id that is being defined.
-    pub(super) defining: StreamId,
-    pub(super) attempts: u32,
+    /// The call needs the catalog through this version.
+    pub(super) at_least: Option<Version>,
+    /// A node's response for that version.
+    pub(in crate::session) excerpt: Option<Box<CatalogExcerpt>>,
+    /// No node can serve the lookup.
+    pub(in crate::session) needs_replica: bool,
 }
 
-/// The session's copy of the catalog, complete through the version `through`.
+/// The part of the catalog stream that a session reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::session) enum Extent {
+    #[default]
+    Nothing,
+    /// Only the deletions after this version, which end pullers. The replica stays empty.
+    After(Version),
+    Whole,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(in crate::session) struct CatalogFollower {
-    pub(in crate::session) catalog: Catalog,
-    /// In commit order.
-    pub(in crate::session) deletions: Vec<(Version, StreamId)>,
-    pub(super) through: Version,
+    pub(super) extent: Extent,
+    pub(super) replica: CatalogReplica,
     pub(super) puller: Option<PullerId>,
+    /// The highest version at which a call has seen the catalog.
+    pub(super) seen: Version,
+}
+
+impl Want {
+    pub(super) fn lookup(&self, at_least: Version) -> ReadCatalog {
+        let selectors = match self {
+            Self::Replicate => Vec::new(),
+            Self::Create(new, _) => vec![Selector::Name(new.name.clone())],
+            Self::Created(name, version) => vec![Selector::NameAt(name.clone(), *version)],
+            Self::Lookup(selectors) => selectors.clone(),
+            Self::List => vec![Selector::Prefix(String::new())],
+            Self::ListDeleted => vec![Selector::DeletedPrefix(String::new())],
+            Self::Resolve(name) => vec![Selector::Name(name.clone())],
+            Self::Delete(deletion) => {
+                deletion.streams.iter().copied().flat_map(Selector::with_companions).collect()
+            }
+        };
+        ReadCatalog { request: RequestId::ZERO, at_least, selectors }
+    }
 }

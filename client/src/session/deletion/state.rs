@@ -8,7 +8,7 @@ use common::{Endpoint, Epoch, StreamId};
 /// The progress of one call.
 #[derive(Clone, Debug, Default)]
 pub(in crate::session) struct Deletion {
-    pub(super) streams: Vec<StreamId>,
+    pub(in crate::session) streams: Vec<StreamId>,
     /// Whether `streams` may be internal.
     pub(super) is_managed: bool,
     /// Not empty once the catalog has been read.

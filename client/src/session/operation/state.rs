@@ -7,7 +7,7 @@ use common::message::{Place, StreamState};
 use common::{Backoff, Cx, Endpoint, NodeId, StreamId, Time, Version};
 
 use crate::session::catalog::state::CatalogWork;
-use crate::session::ids::CallId;
+use crate::session::ids::{CallId, Key};
 use crate::session::request::state::Ask;
 use crate::session::results::{Enforced, TrimState};
 use crate::session::retention::state::RetentionWork;
@@ -21,6 +21,8 @@ pub(in crate::session) struct Operation {
     pub(in crate::session) backoff: Backoff,
     /// Whether a request or a commit of this operation is outstanding.
     pub(in crate::session) is_asking: bool,
+    /// Its last request.
+    pub(super) request: Option<Key>,
     /// Whether a commit of this operation is outstanding.
     pub(in crate::session) is_committing: bool,
     /// Replies of replicas that could not read their index.
@@ -103,6 +105,7 @@ impl Operation {
             deadline,
             backoff,
             is_asking: false,
+            request: None,
             is_committing: false,
             damage_count: 0,
         }

@@ -1,6 +1,20 @@
 //! The check of a pull's start against the catalog.
 
 use common::Version;
+use common::catalog::Catalog;
+
+use crate::session::ids::Key;
+
+/// How a puller knows the deletions and restores from before it was opened.
+#[derive(Clone, Debug, Default)]
+pub(in crate::session) enum Past {
+    #[default]
+    Unknown,
+    Asked(Key),
+    /// With the forks through this version.
+    LookedUp(Version, Catalog),
+    InReplica,
+}
 
 /// Whether a puller's start is known to belong to this cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

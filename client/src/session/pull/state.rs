@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use common::{Backoff, Code, Endpoint, Filter, Offset, StreamId, Version};
 
-use super::start_check::StartCheck;
+use super::start_check::{Past, StartCheck};
 use crate::session::ids::{CallId, Key};
 use crate::session::results::Pulled;
 use crate::{Batch, Block, Error};
@@ -110,14 +110,14 @@ pub(super) struct Asked {
 /// One consumer's position and fetch state.
 #[derive(Clone, Debug, Default)]
 pub(in crate::session) struct Puller {
-    pub(super) streams: Vec<StreamId>,
+    pub(in crate::session) streams: Vec<StreamId>,
     pub(super) filter: Arc<Filter>,
     /// See [`PullFrom::bytes_max`].
     pub(super) bytes_max: Option<u64>,
     pub(super) is_raw: bool,
     pub(super) position: Version,
     /// The consumer reads at this version, so a watermark that reaches it is enough for a delivery.
-    pub(super) want: Version,
+    pub(in crate::session) want: Version,
     /// The next offset of each stream, once one is known.
     pub(super) expected: BTreeMap<StreamId, Offset>,
     /// Whether streams without an expected offset begin with 0.
@@ -141,13 +141,16 @@ pub(in crate::session) struct Puller {
     /// The first known deletion of one of its streams, if it ends there.
     pub(super) deletion: Option<(Version, StreamId)>,
     pub(in crate::session) start_check: StartCheck,
+    pub(in crate::session) past: Past,
+    /// It knows the deletions that the session's calls have seen.
+    pub(in crate::session) knows_deletions: bool,
 }
 
 impl Puller {
     /// Returns whether this ends the puller earlier.
     pub(in crate::session) fn note_deletion(&mut self, version: Version, stream: StreamId) -> bool {
         let is_read = self.ends_at_deletion && self.streams.binary_search(&stream).is_ok();
-        let is_first = is_read && self.deletion.is_none();
+        let is_first = is_read && self.deletion.is_none_or(|(known, _)| version < known);
         if is_first {
             (self.deletion, self.want) = (Some((version, stream)), self.want.max(version));
         }

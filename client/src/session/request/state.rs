@@ -8,7 +8,7 @@ use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
     ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
-    ReadRows, ReadVersionRequest, Status, Trim,
+    ReadCatalog, ReadRows, ReadVersionRequest, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -38,6 +38,8 @@ pub(in crate::session) enum Ask {
     Configure(Box<Reconfiguration>),
     /// Sent to a node that serves the table.
     Rows(Box<ReadRows>),
+    /// Sent to any node that serves lookups.
+    Catalog(Box<ReadCatalog>),
     /// Sent to any replica of the id stream.
     FindId {
         id: IdempotencyId,
@@ -99,6 +101,7 @@ impl Ask {
                 read.request = request;
                 Message::ReadRows(read)
             }
+            Self::Catalog(read) => ReadCatalog { request, ..(**read).clone() }.into(),
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
             Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
             Self::ChangeMember { node, change } => {
@@ -162,10 +165,6 @@ pub(in crate::session) struct Request {
 }
 
 impl Request {
-    pub(in crate::session) const fn owner(&self) -> Owner {
-        self.owner
-    }
-
     /// The timeout for one target, including the time that it may hold the request.
     pub(super) fn patience(&self, cx: &Cx<'_>) -> Duration {
         let timeouts = if self.is_announced { PATIENCE_DOUBLINGS_MAX } else { self.timeouts };

@@ -56,8 +56,10 @@ impl Catalog {
                 let known = highest.entry(consumer).or_default();
                 *known = cursor.through.max(*known);
             }
-            match self.deleted.get(stream) {
-                Some((name, Kind::Internal)) => drop(on_internal.insert(name.as_str(), cursors)),
+            match self.streams.deleted(*stream) {
+                Some(of) if of.kind == Kind::Internal => {
+                    on_internal.insert(&*of.name, cursors);
+                }
                 Some(_) => on_deleted.push((*stream, cursors)),
                 None => {}
             }
@@ -83,8 +85,7 @@ impl Catalog {
 
     /// The cursors of `consumer` that purges have recorded.
     pub fn recorded_cursors(&self, consumer: &str) -> impl Iterator<Item = LastCursor> {
-        let later = self.by_name.range(PREFIX.to_owned()..).map(|(name, _)| name);
-        later.take_while(|name| name.starts_with(PREFIX)).filter_map(move |name| {
+        self.with_prefix(PREFIX).filter_map(move |(name, _)| {
             let cursor = LastCursor::parse(name)?;
             (cursor.name(consumer) == *name && self.find_internal(name).is_some()).then_some(cursor)
         })

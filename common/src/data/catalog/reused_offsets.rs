@@ -6,6 +6,8 @@
 use super::{Catalog, Fork};
 use crate::{Code, Offset, Refusal, StreamId};
 
+pub(super) const PREFIX: &str = "__offsets/";
+
 /// An operator's choice. Without one, readers get a warning, because released programs expect no error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -24,7 +26,7 @@ impl ReusedOffsets {
             Self::Refuse => "refuse",
             Self::Allow => "allow",
         };
-        format!("__offsets/{}/{choice}", fork.version.0)
+        format!("{PREFIX}{}/{choice}", fork.version.0)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The names of streams. Native messages carry ids, and a node may have no proxy and no copy of the catalog.
+//! The names of streams. Native messages carry ids, and the node's replica of the catalog may lag.
 //!
 //! An id keeps its name forever, so names are cached. Missing ones are read from the catalog as of a new
 //! read version, which includes every stream whose creation was acknowledged before.
@@ -45,12 +45,9 @@ impl Names {
 
     /// The wanted streams, live or deleted, and those whose companions they are.
     pub(super) fn read(catalog: &Catalog, mut wanted: BTreeSet<StreamId>) -> Self {
-        let (mut streams, mut deleted) = (BTreeMap::new(), None);
+        let mut streams = BTreeMap::new();
         while let Some(stream) = wanted.pop_first() {
-            let name = catalog.name(stream).or_else(|| {
-                let all = || BTreeMap::from_iter(catalog.deleted().map(|(name, id)| (id, name)));
-                deleted.get_or_insert_with(all).get(&stream).copied()
-            });
+            let name = catalog.name(stream).or_else(|| catalog.deleted_name(stream));
             let Some(name) = name else { continue };
             streams.insert(stream, (name.to_owned(), catalog.kind(stream).unwrap_or_default()));
             if let Some(

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cli_support::escape;
 use common::catalog::{Entry, Kind};
+use common::internal::NewStream;
 use common::message::{CommitRequest, Pulled};
 use common::record::{Record, records};
 use common::retention::{Change, Subject};
@@ -100,6 +101,7 @@ impl<'a> Judge<'a> {
                 describe.streams.iter().try_for_each(|id| self.stream(Describe, *id))
             }
             Message::ReadRows(read) => self.stream(Read, read.table),
+            Message::ReadCatalog(_) => self.stream(Read, StreamId::CATALOG),
             Message::Locate(locate) => self.stream(Describe, locate.stream),
             Message::Trim(trim) => self.stream(Admin, trim.stream),
             Message::Status(_) => {
@@ -112,6 +114,17 @@ impl<'a> Judge<'a> {
     }
 
     fn commit(&mut self, request: &CommitRequest) -> Checked {
+        match NewStream::from_request(request) {
+            Some(new) => self.named(Admin, &new.name, 0)?,
+            None => self.sections(request)?,
+        }
+        self.ranges(Read, &request.reads)?;
+        self.ranges(Write, &request.writes)?;
+        // Even an empty transaction takes an idempotency id.
+        require(self.grants.commits(), || Denied::of("commit", "transactions"))
+    }
+
+    fn sections(&mut self, request: &CommitRequest) -> Checked {
         let mut start = 0;
         let sections = request.sections.iter().map(|section| {
             start += section.bytes as usize;
@@ -134,10 +147,7 @@ impl<'a> Judge<'a> {
                 self.stream(Write, *stream)?;
             }
         }
-        self.ranges(Read, &request.reads)?;
-        self.ranges(Write, &request.writes)?;
-        // Even an empty transaction takes an idempotency id.
-        require(self.grants.commits(), || Denied::of("commit", "transactions"))
+        Ok(())
     }
 
     fn entry(&mut self, entry: Entry) -> Checked {
@@ -217,7 +227,7 @@ impl<'a> Judge<'a> {
             return Ok(());
         }
         if stream.is_system() {
-            // Clients resolve names and cursors from their own copies of these two.
+            // Every client needs names and cursors.
             let is_shared = [StreamId::CATALOG, StreamId::RETENTION].contains(&stream);
             let is_allowed = (grants.cluster_admin && operation != Write)
                 || (only_looks && is_shared && grants.is_listed);

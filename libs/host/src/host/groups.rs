@@ -43,6 +43,10 @@ impl Groups {
 
     /// The lowest committed offset of each stream that has one.
     pub(super) async fn lowest(&self, client: &Client) -> Result<BTreeMap<StreamId, Offset>> {
+        // Following the state takes a replica of the catalog.
+        if self.0.get().is_none() && client.find_stream(kafka::STATE_STREAM).await?.is_none() {
+            return Ok(BTreeMap::new());
+        }
         let open = || GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
         let lowest = self.0.get_or_init(open).lowest().await;
         lowest.map_err(|failure| anyhow!("the offsets of Kafka groups: {failure}"))

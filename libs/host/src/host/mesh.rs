@@ -679,7 +679,8 @@ mod tests {
     #[test]
     fn each_connection_negotiates_its_protocol_version() {
         let mut rig = rig();
-        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 10, 9), (3, 3, 3), (4, 1, 1)] {
+        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 11, 10), (3, 3, 3), (4, 1, 1)]
+        {
             let hello = NodeHello { protocol_max, ..rig.hello(1, incarnation, 9) };
             assert_eq!(rig.verdict(&hello, 1), Ok(Believed::Linked { protocol }));
             assert_eq!(rig.mesh.report().nodes[0].protocol, Some(protocol));

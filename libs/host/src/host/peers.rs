@@ -418,6 +418,10 @@ impl Peers {
                 let connection = known.connection.clone();
                 self.send_or_refuse(&connection, envelope, rows.request, rows.bytes());
             }
+            Message::CatalogExcerpt(excerpt) => {
+                let connection = known.connection.clone();
+                self.send_or_refuse(&connection, envelope, excerpt.request, excerpt.bytes());
+            }
             _ => send_on(&known.connection, envelope),
         }
     }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use client::async_client::Client;
 use common::catalog::{Catalog, DELETIONS_MAX};
+use common::internal::Selector;
 use common::message::StreamState;
 use common::retention::{Policy, Retention};
 use common::{StreamId, Version};
@@ -113,7 +114,7 @@ impl Purge {
 
 async fn delete_orphans(client: &Client) -> Result<()> {
     let orphans: Vec<StreamId> =
-        client.handle().catalog(|catalog| catalog.orphans().collect()).await?;
+        client.handle().look_up(Selector::all_companions().into()).await?.orphans().collect();
     for orphans in orphans.chunks(ORPHANS_MAX) {
         client.delete_streams(orphans.to_vec()).await?;
     }

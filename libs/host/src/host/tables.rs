@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::snapshot::{self, Compaction, TableCompactor};
 use client::{Client, Error};
 use common::ages::VersionAges;
-use common::catalog::Catalog;
+use common::internal::Selector;
 use common::{Offset, StreamId};
 use futures_util::FutureExt;
 use millrace_client::{Database, Limits};
@@ -53,8 +53,10 @@ pub(super) async fn compact(
             continue;
         };
         // The retention pass reports an unavailable cluster.
-        let has_tables = |catalog: &Catalog| catalog.tables().next().is_some();
-        let Ok(true) = client.handle().catalog(has_tables).await else { continue };
+        let found = client.handle().look_up(vec![Selector::Tables]).await;
+        if !found.is_ok_and(|catalog| catalog.tables().next().is_some()) {
+            continue;
+        }
         let lowest = groups.lowest(&client).await;
         // While the groups are unknown, all deletes stay.
         if let (Err(error), true) = (&lowest, std::mem::replace(&mut knew_groups, lowest.is_ok())) {

@@ -62,6 +62,12 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Live Kafka gateways";
     "millrace_kafka_state_bytes": Gauge(status.kafka.as_ref()?.state_bytes),
         "Size of the gateway's state";
+    "millrace_kafka_budget_used_percent": Gauge(status.kafka.as_ref()?.budget_used_percent),
+        "Use of the fullest budget of the gateway's state";
+    "millrace_catalog_streams": Gauge(status.catalog.streams),
+        "Live streams, with tables and internal streams";
+    "millrace_catalog_deleted_streams": Gauge(status.catalog.deleted_streams),
+        "Deleted streams that the catalog remembers";
     "millrace_commits_total": Counter(status.counters.commits),
         "Commits acknowledged";
     "millrace_conflicts_total": Counter(status.counters.conflicts),

@@ -124,7 +124,7 @@ impl Store {
         mut build: impl FnMut(&State, &mut Changes, R) -> Result<T>,
     ) -> Result<(T, Option<Committed>)> {
         let deadline = self.runtime.now().plus(COMMIT_TIMEOUT);
-        let (mut backoff_ms, mut uses_reserve) = (0, false);
+        let (mut backoff_ms, mut uses_reserve, mut conflict_count) = (0, false, 0);
         loop {
             let is_fresh = cached.is_none();
             match cached.take() {
@@ -136,6 +136,7 @@ impl Store {
             }
             let input = read().await?;
             let mut changes = Changes::new(&self.state(), uses_reserve);
+            changes.conflict_count = conflict_count;
             let output = build(&self.state(), &mut changes, input);
             if !is_fresh && (changes.needs_fresh_state || output.is_err()) {
                 continue;
@@ -155,7 +156,9 @@ impl Store {
                     self.last_commit.update(|last| last.max(committed.position.version));
                     return Ok((output, Some(committed)));
                 }
-                Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {}
+                Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {
+                    conflict_count += 1;
+                }
                 Some(Err(error @ Error::Wait(_)))
                     if error.code() == Code::DiskFull && !uses_reserve =>
                 {

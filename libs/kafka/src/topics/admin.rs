@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::Transaction;
 use common::StreamId;
 use common::retention::{CHANGES_MAX, Change};
+use common::transaction::stream_id_key;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -26,6 +27,11 @@ use crate::error::{Kafka, Result, admin_status, fail};
 use crate::state::rows::TopicRow;
 use crate::state::{Changes, Priority, State};
 use crate::{Gateway, message};
+
+/// See [`first_id`].
+const DENSE_ATTEMPTS: u32 = 3;
+const SKIPPED_IDS_MIN: u64 = 1024;
+const SKIPPED_IDS_DOUBLINGS_MAX: u32 = 6;
 
 /// Topics in one administrative request.
 const TOPICS_MAX: usize = 1000;
@@ -320,12 +326,13 @@ fn create_streams(
             format!("the partition count ({count}) must be from {min} to {PARTITIONS_MAX}");
         return fail(Kafka::InvalidPartitions, message);
     }
-    if state.catalog.iter().count() + indexes.len() > STREAMS_MAX {
+    if state.catalog.counts().0 + indexes.len() > STREAMS_MAX {
         return fail(
             Kafka::PolicyViolation,
             format!("the cluster would have over {STREAMS_MAX} streams"),
         );
     }
+    let first = first_id(state, changes);
     let create = |(index, id)| {
         let name = if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") };
         if state.catalog.find(&name).is_some() {
@@ -337,7 +344,18 @@ fn create_streams(
         changes.transaction.record(StreamId::CATALOG, &state.catalog.creation(&name, StreamId(id)));
         Ok(id)
     };
-    indexes.zip(state.catalog.next_id().0..).map(create).collect()
+    indexes.zip(first.0..).map(create).collect()
+}
+
+/// After repeated conflicts it skips ids, to get ahead of those that a proxy is assigning. Its write of the
+/// skipped ones keeps ids in the order of their commits.
+fn first_id(state: &State, changes: &mut Changes) -> StreamId {
+    let next = state.catalog.next_id();
+    let Some(doublings) = changes.conflict_count.checked_sub(DENSE_ATTEMPTS) else { return next };
+    let skipped = SKIPPED_IDS_MIN << doublings.min(SKIPPED_IDS_DOUBLINGS_MAX);
+    let Some(first) = next.0.checked_add(skipped).map(StreamId) else { return next };
+    changes.transaction.write(&stream_id_key(next), &stream_id_key(first));
+    first
 }
 
 /// Writes the row with as many of its pending policies as fit one commit.

@@ -127,7 +127,7 @@ pub(super) struct Pulls {
 /// The maximum number of queued pulls examined to count the lagging consumers.
 const BEHIND_MAX: usize = 64;
 
-/// Whether commits may be waiting for the pull: each proxy reads the catalog when its epoch begins.
+/// Whether commits may be waiting for the pull: they need the catalog, which proxies and nodes pull.
 pub(super) const fn is_urgent(from: Endpoint) -> bool {
     !matches!(from.role, Role::Client)
 }

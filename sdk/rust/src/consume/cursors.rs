@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 
 use client::{Error, Transaction};
 use common::catalog::{LastCursor, check_name};
+use common::internal::Selector;
 use common::retention::{
     CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger, Retention, after_trim,
 };
@@ -209,13 +210,14 @@ impl Cursors {
         let session = &self.db.0.session;
         let find = || async {
             // The ledger comes first: the catalog records the last cursors before they are dropped.
-            let (ledger, name) = (session.list_retention().await?, self.name.clone());
-            let cursors = session.catalog(move |catalog| {
-                let remaining = catalog.remaining_cursors(&ledger).into_iter();
-                let own = remaining.filter_map(|(of, cursor)| (of == name).then_some(cursor));
-                own.chain(catalog.recorded_cursors(&name)).collect()
-            });
-            cursors.await
+            let mut ledger = session.list_retention().await?;
+            ledger.retain(|(_, retention)| retention.cursors.contains_key(&self.name));
+            let deleted = ledger.iter().map(|(id, _)| Selector::Deleted(*id));
+            let selectors = deleted.chain([Selector::recorded_cursors()]).collect();
+            let catalog = session.look_up(selectors).await?;
+            let remaining = catalog.remaining_cursors(&ledger).into_iter();
+            let own = remaining.filter_map(|(of, cursor)| (of == self.name).then_some(cursor));
+            Ok(own.chain(catalog.recorded_cursors(&self.name)).collect())
         };
         self.db.retrying(find).await
     }
@@ -366,11 +368,10 @@ impl Cursors {
         }));
         // Most checkpoints need no catalog.
         if ledger.keys().any(|id| position(id).is_some() && !all.contains_key(id)) {
-            let streams = Vec::from_iter(all.keys().copied());
-            let stores = session.catalog(move |catalog| {
-                Vec::from_iter(streams.into_iter().map(|id| catalog.snapshot_stream(id)))
-            });
-            for (store, stored) in stores.await?.into_iter().zip(all.values_mut()) {
+            let selectors = all.keys().copied().map(Selector::snapshot_of).collect();
+            let catalog = session.look_up(selectors).await?;
+            for (id, stored) in &mut all {
+                let store = catalog.snapshot_stream(*id);
                 stored.snapshot =
                     store.and_then(|store| Some(SnapshotCursor::decode(store, cursor(&store)?)));
             }

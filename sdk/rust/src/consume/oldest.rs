@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use client::snapshot::{self, Snapshot};
-use common::catalog::{Catalog, Kind};
+use common::catalog::Kind;
+use common::internal::Selector;
 use futures_util::future::try_join_all;
 
 use super::cursors::{SnapshotCursor, select};
@@ -35,16 +36,14 @@ pub(super) async fn find(
     let floor = |id| ledger.get(&id).map_or(Version::ZERO, |retention| retention.floor);
     let mut found =
         BTreeMap::from_iter(streams.into_iter().map(|id| (id, Oldest::After(floor(id)))));
-    let compacted = || {
-        let trimmed = Vec::from_iter(found.keys().copied().filter(|id| floor(*id) > Version::ZERO));
-        db.0.session.catalog(move |catalog: &Catalog| {
-            let kinds = trimmed.into_iter().filter_map(|id| Some((id, catalog.kind(id)?)));
-            Vec::from_iter(kinds.filter(|(id, kind)| {
-                *kind == Kind::Table || catalog.snapshot_stream(*id).is_some()
-            }))
-        })
-    };
-    for some in db.retrying(compacted).await?.chunks(LOOKUPS_MAX) {
+    let trimmed = Vec::from_iter(found.keys().copied().filter(|id| floor(*id) > Version::ZERO));
+    let selectors =
+        trimmed.iter().flat_map(|id| [Selector::Id(*id), Selector::snapshot_of(*id)]).collect();
+    let catalog = db.look_up(selectors).await?;
+    let mut compacted =
+        Vec::from_iter(trimmed.into_iter().filter_map(|id| Some((id, catalog.kind(id)?))));
+    compacted.retain(|(id, kind)| *kind == Kind::Table || catalog.snapshot_stream(*id).is_some());
+    for some in compacted.chunks(LOOKUPS_MAX) {
         let mut lookups = Vec::new();
         for &(id, kind) in some {
             lookups.push(db.retrying(move || of_compacted(db, id, kind, floor(id))));

@@ -44,7 +44,7 @@ impl Database {
     /// ```
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
         let Resolved { mut starts, latest } = resolve(self, streams, options.start).await?;
-        self.warn_of_incomplete_topics(streams).await?;
+        self.warn_of_incomplete_topics(streams).await;
         // With several streams, the version may come from another one.
         if let (Start::After(version), [stream]) = (options.start, streams) {
             self.retrying(|| self.0.session.check_not_replaced(vec![stream.id], version)).await?;

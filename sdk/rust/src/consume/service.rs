@@ -59,7 +59,7 @@ impl Database {
         mark: Version,
     ) -> Result<(Service, Feed)> {
         let starts = resolve(self, streams, Start::After(mark)).await?.starts;
-        self.warn_of_incomplete_topics(streams).await?;
+        self.warn_of_incomplete_topics(streams).await;
         let cursors = Cursors::new(self, name, starts.keys().copied())?.exclusive();
         cursors.check_not_replaced(mark).await?;
         cursors.open(mark).await?;

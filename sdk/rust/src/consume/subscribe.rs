@@ -68,7 +68,7 @@ impl Database {
         let (subscription, _) = self
             .open_subscription(Some(consumer), streams, options, EarlierCursors::Advance)
             .await?;
-        self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await?;
+        self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await;
         Ok(subscription)
     }
 

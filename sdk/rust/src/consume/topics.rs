@@ -6,52 +6,57 @@
 
 use std::collections::BTreeSet;
 
-use common::catalog::{Catalog, Kind};
+use client::handle::SessionHandle;
+use common::catalog::Kind;
+use common::internal::Selector;
 
-use crate::{Database, Result, Stream, StreamId};
+use crate::{Database, Result, Stream};
 
 impl Database {
     /// The names of the Kafka topics whose partition 0 is among `streams`, while another partition is not.
     /// A pull, subscription or service makes this check when it starts, and warns through `tracing`.
     pub async fn incomplete_topics(&self, streams: &[&Stream]) -> Result<Vec<String>> {
-        let ids = self.ids(streams)?;
-        let find = || {
-            let ids = ids.clone();
-            self.0.session.catalog(move |catalog| incomplete_topics(catalog, &ids))
-        };
-        self.retrying(find).await
+        streams.iter().try_for_each(|stream| stream.id_in(self).map(drop))?;
+        let names = streams.iter().map(|stream| stream.name()).collect();
+        self.retrying(|| incomplete_topics(&self.0.session, &names)).await
     }
 
-    /// Needs no request, because resolving the streams has brought the catalog up to date.
-    pub(super) async fn warn_of_incomplete_topics(&self, streams: &[&Stream]) -> Result<()> {
-        let ids = self.ids(streams)?;
-        let topics =
-            self.0.session.with(move |session, _| incomplete_topics(session.known_catalog(), &ids));
-        for topic in topics.await? {
+    pub(super) async fn warn_of_incomplete_topics(&self, streams: &[&Stream]) {
+        let names = streams.iter().map(|stream| stream.name()).collect();
+        // A warning must not fail a reader whose cursors exist already.
+        for topic in incomplete_topics(&self.0.session, &names).await.unwrap_or_default() {
             tracing::warn!("{}", incomplete_topic_warning(&topic));
         }
-        Ok(())
-    }
-
-    fn ids(&self, streams: &[&Stream]) -> Result<BTreeSet<StreamId>> {
-        streams.iter().map(|stream| stream.id_in(self)).collect()
     }
 }
 
-/// [`Database::incomplete_topics`] in a given catalog.
-#[must_use]
-pub fn incomplete_topics(catalog: &Catalog, streams: &BTreeSet<StreamId>) -> Vec<String> {
-    let is_plain = |id: &StreamId| catalog.kind(*id) == Some(Kind::Plain);
-    let has_unread_partition = |topic: &str| {
-        (1_u32..)
-            .map_while(|index| catalog.find(&format!("{topic}/{index}")).filter(is_plain))
-            .any(|partition| !streams.contains(&partition))
+/// [`Database::incomplete_topics`] for the streams of these names.
+pub async fn incomplete_topics(
+    session: &SessionHandle,
+    names: &BTreeSet<&str>,
+) -> Result<Vec<String>, client::Error> {
+    let first_unread = |topic: &str| {
+        (1_u32..).map(|index| format!("{topic}/{index}")).find(|name| !names.contains(&**name))
     };
-    let names = streams.iter().copied().filter(is_plain).filter_map(|id| catalog.name(id));
-    names
-        .filter(|name| !name.contains('/') && has_unread_partition(name))
-        .map(str::to_owned)
-        .collect()
+    let topics = names.iter().filter(|name| !name.contains('/'));
+    let unread = Vec::from_iter(topics.filter_map(|topic| first_unread(topic)));
+    let unread = plain_streams(session, unread).await?;
+    let topics =
+        unread.iter().filter_map(|name| Some(name.split_once('/')?.0.to_owned())).collect();
+    plain_streams(session, topics).await
+}
+
+async fn plain_streams(
+    session: &SessionHandle,
+    mut names: Vec<String>,
+) -> Result<Vec<String>, client::Error> {
+    if !names.is_empty() {
+        let selectors = names.iter().cloned().map(Selector::Name).collect();
+        let catalog = session.look_up(selectors).await?;
+        names
+            .retain(|name| catalog.find(name).and_then(|id| catalog.kind(id)) == Some(Kind::Plain));
+    }
+    Ok(names)
 }
 
 /// The same text for the SDKs and the command line.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use client::{Error, PullFrom, RecordRun, conflict_key, snapshot};
 use common::KeyRange;
 use common::catalog::Catalog;
+use common::internal::Selector;
 use common::record::RecordRef;
 
 use crate::range::ConflictRange;
@@ -70,12 +71,12 @@ async fn check(
     snapshot_max: Version,
 ) -> Result<Refreshed, Error> {
     let (session, tables) = (&db.0.session, buffer.read_tables());
-    let ids = tables.clone();
-    let is_gone = move |catalog: &Catalog| {
-        ids.iter().any(|id| catalog.is_deleted(*id))
+    let selectors = tables.iter().copied().map(Selector::Deleted).collect();
+    let is_gone = |catalog: &Catalog| {
+        tables.iter().any(|id| catalog.is_deleted(*id))
             || catalog.forks().any(|fork| fork.version > after)
     };
-    if fresh < after || session.catalog(is_gone).await? {
+    if fresh < after || is_gone(&session.look_up(selectors).await?) {
         return Ok(Refreshed::Impossible);
     }
     for table in tables {

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use client::{Error, Transaction, conflict_key};
 use common::catalog::expiry_name;
+use common::internal::Selector;
 
 use crate::{Code, Database, Result, Table};
 
@@ -33,8 +34,8 @@ impl Database {
     pub async fn row_expiry(&self, table: &Table) -> Result<Option<Duration>> {
         let (id, session) = (table.stream.id_in(self)?, &self.0.session);
         let read = || async {
-            let stream = session.catalog(move |catalog| catalog.find_internal(&expiry_name(id)));
-            let Some(stream) = stream.await? else { return Ok(None) };
+            let catalog = session.look_up(vec![Selector::Name(expiry_name(id))]).await?;
+            let Some(stream) = catalog.find_internal(&expiry_name(id)) else { return Ok(None) };
             let state = session.describe_at(vec![stream], session.read_version().await?).await?[0];
             if state.next_offset == state.first_offset {
                 return Ok(None);

@@ -4,6 +4,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use client::Client;
 use common::catalog::ReusedOffsets;
+use common::internal::Selector;
 use common::{Code, Offset, StreamId};
 use serde_json::json;
 
@@ -58,11 +59,10 @@ pub(super) fn run(args: &ReusedOffsetsArgs, output: Output) -> Result<Exit> {
 }
 
 pub(crate) async fn check_offset(client: &Client, stream: StreamId, offset: Offset) -> Result<()> {
-    let check = client.handle().catalog(move |catalog| catalog.check_offset(stream, offset));
-    let warning = match check.await {
+    let warning = match client.handle().look_up(Selector::for_offsets_of(stream).into()).await {
         // Below its minimum, a cluster still serves reads by stream id, but no current catalog.
         Err(error) if error.code() == Code::NotEnoughReplicas => None,
-        checked => checked??,
+        found => found?.check_offset(stream, offset)?,
     };
     if let Some(warning) = warning {
         complain(&format!("millrace: warning: {warning}"));

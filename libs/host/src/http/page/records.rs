@@ -6,6 +6,7 @@ use cli_support::escape;
 use client::async_client::Client;
 use client::{PullFrom, RecordRun};
 use common::catalog::{Catalog, Kind, NAME_BYTES_MAX};
+use common::internal::Selector;
 use common::message::{Place, StreamState};
 use common::record::RecordRef;
 use common::{Code, Offset, StreamId, Version, WallTime};
@@ -41,13 +42,12 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<(StreamId, Kind)
         let detail = format!("stream has {} bytes; the limit is {NAME_BYTES_MAX}", name.len());
         return Err(Failure::of(Code::BadName, detail));
     }
-    let wanted = name.to_owned();
-    let find = move |catalog: &Catalog| {
-        let stream = catalog.find(&wanted)?;
+    let find = |catalog: Catalog| {
+        let stream = catalog.find(name)?;
         Some((stream, catalog.kind(stream).filter(|kind| *kind != Kind::Internal)?))
     };
     let unknown = || Failure::of(Code::UnknownStream, format!("there is no stream {name:?}"));
-    client.handle().catalog(find).await?.ok_or_else(unknown)
+    find(client.handle().look_up(vec![Selector::Name(name.to_owned())]).await?).ok_or_else(unknown)
 }
 
 /// Newest first.

@@ -37,7 +37,10 @@ const UNCONVERTIBLE: &str =
 
 /// The member whose regular expression a connection last matched, the next stream id then, and the time.
 #[derive(Default)]
-pub(crate) struct LastMatch(RefCell<Option<(MemberKey, StreamId, Time)>>);
+pub(crate) struct LastMatch(RefCell<Option<(MemberKey, StreamCounts, Time)>>);
+
+/// Every creation and deletion changes them.
+type StreamCounts = (usize, usize);
 
 type MemberKey = (String, String);
 
@@ -154,12 +157,10 @@ impl Gateway {
         last: &LastMatch,
     ) -> Option<String> {
         let (state, now) = (self.store.state(), self.runtime.now());
-        let (member, next_id) = (
-            (request.group_id.to_string(), request.member_id.to_string()),
-            state.catalog.next_id(),
-        );
+        let (member, stream_counts) =
+            ((request.group_id.to_string(), request.member_id.to_string()), state.catalog.counts());
         let is_current = last.0.borrow().as_ref().is_some_and(|last| {
-            (&last.0, last.1) == (&member, next_id)
+            (&last.0, last.1) == (&member, stream_counts)
                 && now.since(last.2) < self.config.tick * MATCHES_TICKS
         });
         let stored = state
@@ -168,7 +169,7 @@ impl Gateway {
             .filter(|_| !is_current && request.member_epoch > 0)
             .map(|of| of.row.subscription.regex.as_str());
         let pattern = request.subscribed_topic_regex.as_deref().or(stored)?;
-        last.0.replace(Some((member, next_id, now)));
+        last.0.replace(Some((member, stream_counts, now)));
         Some(pattern.to_owned())
     }
 

@@ -1,0 +1,114 @@
+//! The transaction that creates a stream whose id is not known yet.
+//!
+//! It has the records of an ordinary creation, with the id 0 and the header `millrace.assign`. The proxy
+//! replaces them, so they never reach the log. Earlier releases refuse that id.
+
+use bytes::Bytes;
+
+use super::{Catalog, Entry, KIND_HEADER, Kind, parse_name};
+use crate::StreamId;
+use crate::message::CommitRequest;
+use crate::record::{Record, records};
+use crate::retention::{Change, Policy};
+
+const ASSIGN_HEADER: &str = "millrace.assign";
+
+/// A creation without an id.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewStream {
+    /// A valid name.
+    pub name: String,
+    /// Its kind.
+    pub kind: Kind,
+}
+
+impl NewStream {
+    /// `None` for any other transaction.
+    #[must_use]
+    pub fn from_request(request: &CommitRequest) -> Option<Self> {
+        let first = request.sections.first().filter(|first| first.stream == StreamId::CATALOG)?;
+        let record = records(&request.payload.slice(0, first.bytes as usize)?).next()?.ok()?;
+        let header = |wanted: &str| record.headers.iter().find(|(name, _)| name == wanted);
+        header(ASSIGN_HEADER)?;
+        let name = parse_name(&record.key).ok()?.to_owned();
+        let kind = header(KIND_HEADER).and_then(|(_, name)| Kind::from_name(name));
+        let new = Self { kind: kind.unwrap_or_else(|| Kind::implied_by(Some(&name))), name };
+        let expected = new.request_records();
+        let sections = request.sections.iter().map(|of| (of.stream, of.record_count));
+        let is_alone = sections.eq(expected.iter().map(|(stream, _)| (*stream, 1)));
+        (is_alone && record == expected[0].1).then_some(new)
+    }
+
+    /// The records that a client sends, each with its stream.
+    #[must_use]
+    pub fn request_records(&self) -> Vec<(StreamId, Record)> {
+        let mut all = self.records(&Catalog::default(), StreamId::ZERO);
+        all[0].1.headers.push((ASSIGN_HEADER.into(), Bytes::new()));
+        all
+    }
+
+    /// The records that create it as `id`, each with its stream.
+    #[must_use]
+    pub fn records(&self, catalog: &Catalog, id: StreamId) -> Vec<(StreamId, Record)> {
+        let creation = catalog.creation_of_kind(&self.name, id, self.kind);
+        let mut all = vec![(StreamId::CATALOG, creation)];
+        if self.kind != Kind::Plain {
+            // Without a policy, the first cursor would trim it.
+            all.push((StreamId::RETENTION, Change::policy(id, Policy::UNLIMITED).to_record()));
+        }
+        all
+    }
+
+    /// For checks that need no id.
+    #[must_use]
+    pub fn to_entry(&self) -> Entry {
+        let (key, name) = (self.name.clone(), Some(self.name.clone()));
+        Entry { key, name, kind: self.kind, stream: StreamId::ZERO, compression: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+    use crate::message::{CommitKind, SectionEntry};
+    use crate::{Code, RequestId};
+
+    fn request(records: &[(StreamId, Record)]) -> CommitRequest {
+        let mut request = CommitRequest::empty(CommitKind::User, RequestId(1));
+        for (stream, record) in records {
+            let mut encoded = BytesMut::new();
+            record.encode(&mut encoded);
+            let bytes = encoded.len() as u32;
+            request.sections.push(SectionEntry { stream: *stream, record_count: 1, bytes });
+            request.payload.push(encoded.freeze());
+        }
+        request
+    }
+
+    #[test]
+    fn only_the_exact_request_asks_for_an_id() {
+        for (name, kind) in [("a", Kind::Plain), ("t", Kind::Table), ("__import/17", Kind::Plain)] {
+            let new = NewStream { name: name.to_owned(), kind };
+            let mut all = new.request_records();
+            assert_eq!(NewStream::from_request(&request(&all)), Some(new.clone()));
+            assert_eq!(Entry::from_record(&all[0].1).unwrap_err().code(), Code::SystemStream);
+            all.push((StreamId(17), Record::append("x")));
+            assert_eq!(NewStream::from_request(&request(&all)), None);
+            for id in [StreamId::ZERO, StreamId(17)] {
+                let ordinary = request(&new.records(&Catalog::default(), id));
+                assert_eq!(NewStream::from_request(&ordinary), None);
+            }
+        }
+    }
+
+    #[test]
+    fn the_request_is_frozen() {
+        let all = NewStream { name: "t".to_owned(), kind: Kind::Table }.request_records();
+        let headers = [("millrace.kind", "table"), ("millrace.assign", "")];
+        let headers = headers.map(|(name, value)| (name.into(), value.into())).into();
+        assert_eq!(all[0].1, Record { headers, ..Record::put("t", vec![0; 8]) });
+        assert_eq!((all.len(), all[1].0), (2, StreamId::RETENTION));
+    }
+}

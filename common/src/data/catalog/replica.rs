@@ -1,0 +1,279 @@
+//! The catalog as of a version, and the excerpts of it that lookups return.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::streams::{Map, Stream};
+use super::{
+    COMPANION_PREFIXES, Catalog, EXPIRY_PREFIX, Entry, Fork, Kind, SNAPSHOT_PREFIX,
+    companion_names, last_cursor, owner_of, reused_offsets,
+};
+use crate::message::catalog::{CatalogExcerpt, ExcerptFork, ExcerptStream, ReadCatalog, Selector};
+use crate::packed::Compression;
+use crate::record::Record;
+use crate::{Code, Refusal, StreamId, Version};
+
+/// A clone takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct CatalogReplica {
+    /// The streams.
+    pub catalog: Catalog,
+    /// It has every change through this version.
+    pub through: Version,
+    deleted_at: Map<StreamId, Version>,
+}
+
+impl CatalogReplica {
+    /// Applies a committed record of `version`, and returns it decoded.
+    pub fn apply(&mut self, version: Version, record: &Record) -> Result<Entry, Refusal> {
+        let entry = Entry::from_record(record)?;
+        self.catalog.apply_entry(&entry, record)?;
+        if entry.is_deletion() && self.deleted_at(entry.stream).is_none() {
+            self.deleted_at.insert_cow(entry.stream, version);
+        }
+        Ok(entry)
+    }
+
+    /// The version that deleted a stream.
+    #[must_use]
+    pub fn deleted_at(&self, stream: StreamId) -> Option<Version> {
+        self.deleted_at.get(&stream).copied()
+    }
+
+    /// The stream that had `name` at `version`, given that one had.
+    #[must_use]
+    pub fn find_at(&self, name: &str, version: Version) -> Option<StreamId> {
+        let former = self.catalog.streams.deleted_named(name).rev();
+        let outlasting = former.take_while(|id| self.deleted_at(*id) > Some(version));
+        outlasting.last().or_else(|| self.catalog.find(name))
+    }
+
+    /// The response to `read`. Fails if it selects over `streams_max` streams.
+    pub fn excerpt(
+        &self,
+        read: &ReadCatalog,
+        streams_max: usize,
+    ) -> Result<CatalogExcerpt, Refusal> {
+        let catalog = &self.catalog;
+        let selected = read.selectors.iter().flat_map(|selector| selector.select(self));
+        let mut ids = BTreeSet::new();
+        for (count, id) in selected.enumerate() {
+            let mut next = Some(id);
+            while let Some(id) = next
+                && let Some(stream) = catalog.streams.any(id)
+                && ids.insert(id)
+            {
+                next = owner_of(&stream.name);
+            }
+            if count >= streams_max || ids.len() > streams_max {
+                let detail = format!("the lookup selects over {streams_max} streams");
+                return Err(Refusal::new(Code::LimitExceeded, detail));
+            }
+        }
+        let forks = catalog.forks().map(|fork| ExcerptFork {
+            restored: fork.restored,
+            version: fork.version,
+            kafka_shift: fork.kafka_shift,
+            ends: ids.iter().filter_map(|id| Some((*id, *fork.ends.get(id)?))).collect(),
+        });
+        Ok(CatalogExcerpt {
+            request: read.request,
+            through: self.through,
+            streams: ids.iter().filter_map(|id| self.describe(*id)).collect(),
+            forks: forks.collect(),
+        })
+    }
+
+    fn describe(&self, id: StreamId) -> Option<ExcerptStream> {
+        let stream = self.catalog.streams.any(id)?;
+        Some(ExcerptStream {
+            id,
+            name: stream.name.to_string(),
+            alias: stream.alias.as_deref().map(str::to_owned),
+            kind: stream.kind.name().to_owned(),
+            compression: stream.compression.map(|of| of.name().to_owned()),
+            deleted_at: self
+                .catalog
+                .is_deleted(id)
+                .then(|| self.deleted_at(id).unwrap_or_default()),
+        })
+    }
+}
+
+impl CatalogExcerpt {
+    /// A catalog that is right about the selected streams, and knows no others.
+    #[must_use]
+    pub fn to_catalog(&self) -> Catalog {
+        let forks = self.forks.iter().map(|of| {
+            let ExcerptFork { restored, version, kafka_shift, .. } = *of;
+            let ends = of.ends.iter().copied().collect();
+            (version, Fork { restored, version, kafka_shift, ends })
+        });
+        let mut catalog = Catalog { forks: Arc::new(forks.collect()), ..Catalog::default() };
+        let codec = |name: &String| Compression::from_name(name.as_bytes()).unwrap_or_default();
+        for of in &self.streams {
+            let stream = Stream {
+                name: of.name.as_str().into(),
+                alias: of.alias.as_deref().map(Arc::from),
+                kind: Kind::from_name(of.kind.as_bytes()).unwrap_or_default(),
+                compression: of.compression.as_ref().map(codec),
+            };
+            match of.deleted_at {
+                Some(_) => catalog.streams.add_deleted(of.id, stream),
+                None => catalog.streams.add_live(of.id, stream),
+            }
+        }
+        catalog
+    }
+}
+
+impl Selector {
+    /// A stream and its [companions](Catalog::companions).
+    pub fn with_companions(stream: StreamId) -> impl Iterator<Item = Self> {
+        companion_names(stream).into_iter().map(Self::Name).chain([Self::Id(stream)])
+    }
+
+    /// The companions of all streams, as [`Catalog::orphans`] needs them.
+    #[must_use]
+    pub fn all_companions() -> [Self; 4] {
+        COMPANION_PREFIXES.map(|prefix| Self::Prefix(prefix.to_owned()))
+    }
+
+    /// The snapshot streams.
+    #[must_use]
+    pub fn all_snapshots() -> Self {
+        Self::Prefix(SNAPSHOT_PREFIX.to_owned())
+    }
+
+    /// The streams that say when the rows of tables expire.
+    #[must_use]
+    pub fn all_expiries() -> Self {
+        Self::Prefix(EXPIRY_PREFIX.to_owned())
+    }
+
+    /// For [`Catalog::snapshot_stream`].
+    #[must_use]
+    pub fn snapshot_of(stream: StreamId) -> Self {
+        Self::Name(format!("{SNAPSHOT_PREFIX}{}", stream.0))
+    }
+
+    /// For [`Catalog::check_offset`].
+    #[must_use]
+    pub fn for_offsets_of(stream: StreamId) -> [Self; 2] {
+        [Self::Id(stream), Self::Prefix(reused_offsets::PREFIX.to_owned())]
+    }
+
+    /// For [`Catalog::recorded_cursors`].
+    #[must_use]
+    pub fn recorded_cursors() -> Self {
+        Self::Prefix(last_cursor::PREFIX.to_owned())
+    }
+
+    fn select<'a>(
+        &'a self,
+        replica: &'a CatalogReplica,
+    ) -> Box<dyn Iterator<Item = StreamId> + 'a> {
+        let catalog = &replica.catalog;
+        match self {
+            Self::Name(name) => Box::new(catalog.find(name).into_iter()),
+            Self::Id(id) => Box::new([*id].into_iter()),
+            Self::Deleted(id) => Box::new(catalog.is_deleted(*id).then_some(*id).into_iter()),
+            Self::Predecessors(id) => {
+                let successor = catalog.predecessors(*id).next().map(|_| *id);
+                Box::new(catalog.predecessors(*id).chain(successor))
+            }
+            Self::Prefix(prefix) => Box::new(catalog.with_prefix(prefix).map(|(_, id)| id)),
+            Self::DeletedPrefix(prefix) => {
+                Box::new(catalog.deleted_with_prefix(prefix).map(|(_, id)| id))
+            }
+            Self::Tables => Box::new(catalog.tables()),
+            Self::NameAt(name, version) => Box::new(replica.find_at(name, *version).into_iter()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Offset;
+
+    /// "a" was s16 until v4, and is s19. The table "ab" is s17, with its snapshots in s18.
+    fn replica() -> CatalogReplica {
+        let mut replica = CatalogReplica::default();
+        let steps: [fn(&Catalog) -> Record; 7] = [
+            |of| of.creation("a", StreamId(16)),
+            |of| of.creation_of_kind("ab", StreamId(17), Kind::Table),
+            |of| of.creation_of_kind("__snapshot/17", StreamId(18), Kind::Internal),
+            |of| of.deletion(StreamId(16)).unwrap().to_record(),
+            |of| of.creation("a", StreamId(19)),
+            |of| of.compression_change(StreamId(19), Compression::Zstd).unwrap().to_record(),
+            |of| {
+                let fork =
+                    Fork::new(Version(6), Version(90)).with_offsets(of, |id| Offset(id.0), None);
+                fork.add_to(of.creation("b", StreamId(20)))
+            },
+        ];
+        for (version, step) in (1..).zip(steps) {
+            replica.apply(Version(version), &step(&replica.catalog)).unwrap();
+        }
+        replica
+    }
+
+    fn excerpt(selectors: &[Selector], streams_max: usize) -> Result<CatalogExcerpt, Refusal> {
+        let read = ReadCatalog { selectors: selectors.to_vec(), ..ReadCatalog::default() };
+        replica().excerpt(&read, streams_max)
+    }
+
+    #[test]
+    fn each_selector_returns_its_streams_and_no_others() {
+        for (selector, expected) in [
+            (Selector::Name("a".into()), &[19][..]),
+            (Selector::Name("c".into()), &[]),
+            (Selector::snapshot_of(StreamId(17)), &[17, 18]),
+            (Selector::Id(StreamId(16)), &[16]),
+            (Selector::Id(StreamId(99)), &[]),
+            (Selector::Deleted(StreamId(16)), &[16]),
+            (Selector::Deleted(StreamId(17)), &[]),
+            (Selector::Predecessors(StreamId(19)), &[16, 19]),
+            (Selector::Predecessors(StreamId(17)), &[]),
+            (Selector::Prefix("a".into()), &[17, 19]),
+            (Selector::DeletedPrefix("a".into()), &[16]),
+            (Selector::Tables, &[17]),
+            (Selector::NameAt("a".into(), Version(1)), &[16]),
+            (Selector::NameAt("a".into(), Version(5)), &[19]),
+        ] {
+            let found = excerpt(core::slice::from_ref(&selector), 2).unwrap();
+            assert_eq!(
+                Vec::from_iter(found.streams.iter().map(|of| of.id.0)),
+                expected,
+                "{selector:?}"
+            );
+            assert!(found.forks[0].ends.iter().all(|(id, _)| expected.contains(&id.0)));
+        }
+    }
+
+    #[test]
+    fn a_name_that_was_used_many_times_is_found_at_each_version() {
+        let mut replica = CatalogReplica::default();
+        for number in 0..600 {
+            let (id, name) = (replica.catalog.next_id(), ["a", "ab", "b"][number as usize % 3]);
+            replica.apply(Version(2 * number + 1), &replica.catalog.creation(name, id)).unwrap();
+            let deletion = replica.catalog.deletion(id).unwrap().to_record();
+            replica.apply(Version(2 * number + 2), &deletion).unwrap();
+        }
+        for number in 0..600 {
+            let found =
+                replica.find_at(["a", "ab", "b"][number as usize % 3], Version(2 * number + 1));
+            assert_eq!(found, Some(StreamId::FIRST_USER.plus(number)));
+        }
+    }
+
+    #[test]
+    fn an_excerpt_of_everything_is_the_catalog() {
+        let all = [Selector::Prefix(String::new()), Selector::DeletedPrefix(String::new())];
+        let found = excerpt(&all, 5).unwrap();
+        assert_eq!(found.to_catalog(), replica().catalog);
+        assert_eq!(found.streams[0].deleted_at, Some(Version(4)));
+        assert_eq!(excerpt(&all, 4).unwrap_err().code(), Code::LimitExceeded);
+    }
+}

@@ -1,0 +1,100 @@
+//! Lookups in the catalog, which every node serves.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::{Offset, RequestId, StreamId, Version};
+
+/// The most selectors of a lookup, and the most streams of its response.
+pub const LOOKUP_STREAMS_MAX: usize = 16_384;
+/// What a selector or a stream counts for, beside its name.
+const OVERHEAD_BYTES: usize = 64;
+
+/// Client to node: requests a part of the catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ReadCatalog {
+    /// The client's number.
+    pub request: RequestId,
+    /// The response has every change through this version.
+    pub at_least: Version,
+    /// The response has the streams of all of them.
+    pub selectors: Vec<Selector>,
+}
+
+/// Some streams. A companion always comes with the stream that it belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub enum Selector {
+    /// The live stream of a name.
+    Name(String),
+    /// A stream, live or deleted.
+    Id(StreamId),
+    /// A stream, only if it is deleted.
+    Deleted(StreamId),
+    /// A live stream that has replaced others of its name, and those.
+    Predecessors(StreamId),
+    /// The live streams whose names have a prefix.
+    Prefix(String),
+    /// The deleted streams whose names had a prefix.
+    DeletedPrefix(String),
+    /// The live tables.
+    Tables,
+    /// The stream that had a name at a version, even if it has been deleted since.
+    NameAt(String, Version),
+}
+
+/// Node to client: the selected streams as of one version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct CatalogExcerpt {
+    /// The client's number.
+    pub request: RequestId,
+    /// That version.
+    pub through: Version,
+    /// By id.
+    pub streams: Vec<ExcerptStream>,
+    /// All of them.
+    pub forks: Vec<ExcerptFork>,
+}
+
+/// Kinds and codecs have their names in the catalog's records, so that more can be added.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ExcerptStream {
+    pub id: StreamId,
+    pub name: String,
+    pub alias: Option<String>,
+    pub kind: String,
+    pub compression: Option<String>,
+    /// Zero if a salvage has lost the deletion's record.
+    pub deleted_at: Option<Version>,
+}
+
+/// A [`Fork`](crate::catalog::Fork) with the ends of the selected streams.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ExcerptFork {
+    pub restored: Version,
+    pub version: Version,
+    pub kafka_shift: u64,
+    pub ends: Vec<(StreamId, Offset)>,
+}
+
+impl ReadCatalog {
+    /// An estimate of its memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let names = self.selectors.iter().filter_map(|selector| match selector {
+            Selector::Name(name)
+            | Selector::Prefix(name)
+            | Selector::DeletedPrefix(name)
+            | Selector::NameAt(name, _) => Some(name),
+            _ => None,
+        });
+        let name_bytes: usize = names.map(String::len).sum();
+        name_bytes + (self.selectors.len() + 4) * OVERHEAD_BYTES
+    }
+}
+
+impl CatalogExcerpt {
+    /// An estimate of its size on the wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.streams.iter().map(|stream| OVERHEAD_BYTES + stream.name.len()).sum()
+    }
+}

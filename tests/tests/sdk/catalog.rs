@@ -1,0 +1,114 @@
+//! What names cost as the number of streams grows.
+
+use std::collections::BTreeSet;
+
+use client::{Client, Transaction};
+use common::catalog::{Catalog, StreamDefinition};
+use common::internal::LOOKUP_STREAMS_MAX;
+use common::{StreamId, Version};
+use futures_util::future::{join, join_all};
+use millrace_client::Start;
+
+use super::*;
+
+#[test]
+fn clients_create_streams_at_once_without_conflicts() {
+    with_node(async |node, _| {
+        let clients = join_all((0..4).map(|_| node.client())).await;
+        let create = async |names: Vec<String>| {
+            let calls = names.iter().zip(clients.iter().cycle());
+            join_all(calls.map(|(name, client)| client.create_stream(name))).await
+        };
+        for count in [40, 400] {
+            let created =
+                create((0..count).map(|number| format!("{count}-{number}")).collect()).await;
+            assert_eq!(BTreeSet::from_iter(created.into_iter().map(|id| id.unwrap())).len(), count);
+        }
+        let status: serde_json::Value = clients[0].status().await.unwrap().parse().unwrap();
+        assert_eq!(status["counters"]["conflicts"], 0);
+
+        let created = create(vec!["one".to_owned(); 64]).await;
+        let errors = created.into_iter().filter_map(|created| Some(created.err()?.code()));
+        assert_eq!(Vec::from_iter(errors), [Code::StreamExists; 63]);
+    });
+}
+
+#[test]
+fn ids_commit_in_ascending_order_beside_a_client_that_chooses_them() {
+    with_node(async |node, _| {
+        let clients = join_all((0..5).map(|_| node.client())).await;
+        let assigned = clients[1..].iter().enumerate().map(async |(index, client)| {
+            let mut all = Vec::new();
+            for number in 0..40 {
+                let name = format!("{index}-{number}");
+                all.push((client.create_stream(&name).await.unwrap(), name));
+            }
+            all
+        });
+        // As earlier releases do.
+        let chosen = async {
+            for number in 0..100 {
+                let mut transaction = Transaction::new();
+                transaction.read_version(clients[0].read_version().await.unwrap());
+                let stream = clients[0].handle().catalog(Catalog::next_id).await.unwrap();
+                let definition = StreamDefinition { name: format!("old-{number}"), stream };
+                transaction.record(StreamId::CATALOG, &definition.to_record());
+                if let Err(error) = clients[0].commit(transaction).await {
+                    assert!(matches!(error.code(), Code::Conflict | Code::StreamExists), "{error}");
+                }
+            }
+        };
+        let (assigned, ()) = join(join_all(assigned), chosen).await;
+        let catalog = clients[0].handle().catalog(Catalog::clone).await.unwrap();
+        assert!(assigned.iter().flatten().all(|(id, name)| catalog.find(name) == Some(*id)));
+        let mut pull = clients[0].pull(vec![StreamId::CATALOG], Version::ZERO).await.unwrap();
+        let mut ids = Vec::new();
+        while ids.len() < catalog.iter().count() {
+            for batch in pull.next().await.unwrap().batches {
+                let records = batch.records().unwrap().into_iter();
+                ids.extend(
+                    records.map(|of| StreamDefinition::from_record(&of.record).unwrap().stream),
+                );
+            }
+        }
+        assert!(ids.is_sorted(), "{ids:?}");
+    });
+}
+
+#[test]
+fn a_client_pulls_the_catalog_only_for_a_listing_that_exceeds_a_lookup() {
+    with_node(async |node, db| {
+        create_many(&node.client().await, LOOKUP_STREAMS_MAX as u64 + 1).await;
+        let replicated = async || {
+            db.session().with(|session, _| session.known_catalog().iter().count()).await.unwrap()
+        };
+        let (stream, table) = (db.stream("order-7").await.unwrap(), db.table("t").await.unwrap());
+        assert_eq!(stream.id(), StreamId(1007));
+        put(&db, &table, "k", "v").await;
+        assert_eq!(rows(&db, &table).await, "k=v");
+        let mut subscription = db.subscribe("c", &[&stream], Start::Oldest).await.unwrap();
+        db.append(&stream, "paid").await.unwrap();
+        let version = subscription.next_batch().await.unwrap().version;
+        subscription.checkpoint(version).await.unwrap();
+        assert_eq!(db.streams_with_prefix("order-777").await.unwrap().len(), 11);
+        node.client().await.delete_stream(stream.id()).await.unwrap();
+        assert_eq!(code(subscription.next_batch().await), Code::UnknownStream);
+        assert_ne!(db.stream("order-7").await.unwrap().id(), stream.id());
+        assert_eq!(replicated().await, 0);
+
+        assert_eq!(db.streams().await.unwrap().len(), LOOKUP_STREAMS_MAX + 1);
+        assert!(replicated().await > LOOKUP_STREAMS_MAX);
+    });
+}
+
+async fn create_many(client: &Client, count: u64) {
+    for first in (0..count).step_by(1000) {
+        let mut transaction = Transaction::new();
+        transaction.read_version(client.read_version().await.unwrap());
+        for number in first..count.min(first + 1000) {
+            let (name, stream) = (format!("order-{number}"), StreamId(1000 + number));
+            transaction.record(StreamId::CATALOG, &StreamDefinition { name, stream }.to_record());
+        }
+        client.commit(transaction).await.unwrap();
+    }
+}
