@@ -168,9 +168,17 @@ impl SessionHandle {
     /// lack any other stream.
     #[doc(hidden)]
     pub async fn look_up(&self, selectors: Vec<Selector>) -> Result<Catalog, Error> {
+        Ok(self.look_up_with_version(selectors).await?.1)
+    }
+
+    /// Also returns the version through which the catalog has every change.
+    pub(crate) async fn look_up_with_version(
+        &self,
+        selectors: Vec<Selector>,
+    ) -> Result<(Version, Catalog), Error> {
         match self.request(|session, cx, call| session.look_up(cx, call, selectors)).await? {
-            Response::Catalog(excerpt) => Ok(excerpt.to_catalog()),
-            _ => self.with(|session, _| session.known_catalog().clone()).await,
+            Response::Catalog(excerpt) => Ok((excerpt.through, excerpt.to_catalog())),
+            _ => self.with(|session, _| session.catalog_with_version()).await,
         }
     }
 

@@ -54,6 +54,11 @@ impl Session {
         &self.catalog.replica.catalog
     }
 
+    /// For a call that has just used the session's own replica.
+    pub(crate) fn catalog_with_version(&self) -> (Version, Catalog) {
+        (self.catalog.replica.through, self.known_catalog().clone())
+    }
+
     pub(super) fn submit_catalog(&mut self, cx: &mut Cx<'_>, call: CallId, want: Want) {
         let work = CatalogWork {
             needs_replica: matches!(want, Want::Replicate),

@@ -91,7 +91,13 @@ impl TableReader {
     #[must_use]
     pub fn table(handle: SessionHandle, options: TableOptions) -> Self {
         let reader = Self::new(handle, vec![options.id], PullFrom::after);
-        Self { table: Some(Table { options, priority_stream: None }), ..reader }
+        let table = Table {
+            options,
+            priority_stream: None,
+            looked_up: Version::ZERO,
+            pulls_catalog: false,
+        };
+        Self { table: Some(table), ..reader }
     }
 
     /// Passes all records through the newest snapshot's version to `sink`, and follows from there. That
@@ -113,16 +119,23 @@ impl TableReader {
         self.open(through).await
     }
 
-    /// Waits as [`Reader::next`] does. After an error, load or resume.
-    pub async fn next(&mut self, want: Version) -> Result<Update, Error> {
+    /// Waits as [`Reader::next`] does, but a table's reader may return one more watermark. After an error,
+    /// load or resume.
+    pub async fn next(&mut self, mut want: Version) -> Result<Update, Error> {
+        match self.pull_end() {
+            Some(end) if end <= self.through => self.open(self.through).await?,
+            Some(end) if want == Version::ZERO || want > end => want = end,
+            _ => {}
+        }
         let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
         let pulled = reader.next(want).await;
         self.advance(pulled)
     }
 
-    /// Like [`TableReader::next`], but also returns a watermark below `want`.
+    /// Like [`TableReader::next`], but also returns a watermark below `want`. Not for a table's reader.
     #[cfg(feature = "face")]
     pub(crate) async fn next_or_watermark(&mut self, want: Version) -> Result<Update, Error> {
+        assert!(self.table.is_none(), "it would miss the catalog");
         let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
         let pulled = reader.pull(want).await.ok_or_else(crate::handle::closed)?;
         self.advance(pulled)
@@ -181,31 +194,41 @@ impl TableReader {
         Ok(through)
     }
 
-    /// A pull misses what the catalog has gained before its start.
+    /// A lookup covers the catalog's past, so that a load does not replay it.
     async fn read_catalog(&mut self) -> Result<(), Error> {
         let Some(table) = &mut self.table else { return Ok(()) };
         let id = table.options.id;
         let selectors = vec![Selector::Deleted(id), Selector::Name(priority_name(id))];
-        let catalog = self.handle.look_up(selectors).await?;
+        let (version, catalog) = self.handle.look_up_with_version(selectors).await?;
         if catalog.is_deleted(id) {
             return Err(table.deleted());
         }
         table.priority_stream = catalog.find(&priority_name(id));
+        table.looked_up = version;
         Ok(())
     }
 
     async fn open(&mut self, after: Version) -> Result<(), Error> {
         let from = match &self.table {
             // Without the catalog, a deleted table would stay readable.
-            Some(Table { options, .. }) => {
-                PullFrom::after(vec![options.id, StreamId::CATALOG], after)
+            Some(Table { options, looked_up, .. }) => {
+                let catalog = (after >= *looked_up).then_some(StreamId::CATALOG);
+                PullFrom::after([options.id].into_iter().chain(catalog).collect(), after)
                     .bytes_max(options.pull_bytes_max)
             }
             None => (self.pull_from)(self.streams.clone(), after),
         };
         self.state = State::Following(self.handle.reader(from).await?);
         self.through = after;
+        self.table.iter_mut().for_each(|table| table.pulls_catalog = after >= table.looked_up);
         Ok(())
+    }
+
+    /// The version after which the current pull must be replaced by one that includes the catalog.
+    fn pull_end(&self) -> Option<Version> {
+        let table =
+            self.table.as_ref().filter(|table| self.is_following() && !table.pulls_catalog)?;
+        Some(table.looked_up)
     }
 
     fn advance(&mut self, pulled: Result<Pulled, Error>) -> Result<Update, Error> {
@@ -216,6 +239,11 @@ impl TableReader {
             }
             pulled => pulled?,
         };
+        if let Some(end) = self.pull_end().filter(|end| *end < pulled.through) {
+            pulled.batches.retain(|batch| batch.version <= end);
+            pulled.after = self.through;
+            pulled.through = end;
+        }
         // `after` is higher if the pull has skipped watermarks without records.
         let Pulled { mut after, through, .. } = pulled;
         assert!(
@@ -245,6 +273,9 @@ impl TableReader {
 struct Table {
     options: TableOptions,
     priority_stream: Option<StreamId>,
+    /// The table was not deleted through this version.
+    looked_up: Version,
+    pulls_catalog: bool,
 }
 
 impl Table {

@@ -187,6 +187,38 @@ fn catalog_changes_are_seen_before_and_after_the_start() {
 }
 
 #[test]
+fn a_load_does_not_replay_the_catalog() {
+    for stream_count in [5, 50] {
+        let (mut shell, table) = Table::create();
+        shell.run(async {
+            for number in 0..stream_count {
+                table.handle.create_of_kind(format!("order-{number}"), Kind::Plain).await.unwrap();
+            }
+            let (version, mut reader) = (table.put(3, 30).await, table.reader());
+            reader.load(&mut Rows::default()).await.unwrap();
+            let mut batch_count = 0;
+            while reader.through() < version {
+                let Ok(Update::Changes(pulled)) = reader.next(version).await else { panic!() };
+                batch_count += pulled.batches.len().max(1);
+            }
+            assert_eq!(batch_count, 3, "beside {stream_count} streams");
+        });
+    }
+}
+
+#[test]
+fn a_deletion_right_after_a_load_is_not_passed() {
+    let (mut shell, table) = Table::create();
+    shell.run(async {
+        let (mut reader, mut rows) = (table.reader(), Rows::default());
+        reader.load(&mut rows).await.unwrap();
+        let deleted = table.delete().await;
+        assert_eq!(rows.reach(&mut reader, deleted).await, Err(Code::UnknownStream));
+        assert!(reader.through() < deleted);
+    });
+}
+
+#[test]
 fn a_future_that_is_dropped_at_any_step_loses_nothing() {
     for steps in 1.. {
         let (mut shell, table) = Table::create();
