@@ -101,6 +101,24 @@ fn a_client_pulls_the_catalog_only_for_a_listing_that_exceeds_a_lookup() {
     });
 }
 
+#[test]
+fn passes_in_which_no_record_expires_commit_nothing() {
+    with_node(async |node, db| {
+        let (client, stream) = (node.client().await, db.stream("quiet").await.unwrap());
+        let policy = common::retention::Policy { age_ms: 9000, bytes: 0 };
+        client.set_policy(stream.id(), policy).await.unwrap();
+        db.append(&stream, "first").await.unwrap();
+        // The floor could rise in each of the eight passes between the two expiries.
+        tokio::time::sleep(std::time::Duration::from_secs(8)).await;
+        db.append(&stream, "second").await.unwrap();
+        let state = async |id| client.describe_streams([id]).await.unwrap()[0];
+        tests::eventually("both expire", async || state(stream.id()).await.first_offset.0 == 2)
+            .await;
+        let floor_count = state(StreamId::RETENTION).await.next_offset.0 - 1;
+        assert!(floor_count <= 4, "{floor_count} floors");
+    });
+}
+
 async fn create_many(client: &Client, count: u64) {
     for first in (0..count).step_by(1000) {
         let mut transaction = Transaction::new();

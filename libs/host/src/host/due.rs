@@ -3,49 +3,106 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use client::PullFrom;
 use client::async_client::Client;
 use common::ages::VersionAges;
+use common::message::StreamState;
 use common::retention::{Expiry, Policy, Retention};
-use common::{StreamId, Version};
+use common::{Offset, StreamId, Version};
+use futures_util::future::join_all;
+
+/// For reading the oldest records of some streams, which may be in an archive that is down.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const READS_MAX: usize = 32;
+
+/// What earlier passes have learned.
+pub(super) struct DueStreams {
+    /// Streams in one `Describe` request.
+    described_max: usize,
+    /// The floors that all replicas are known to have trimmed through.
+    pub(super) carried_out: BTreeMap<StreamId, Version>,
+    /// The oldest record of each stream with an age limit, as of the last pass.
+    oldest: BTreeMap<StreamId, Oldest>,
+}
+
+#[derive(Clone, Copy)]
+struct Oldest {
+    offset: Offset,
+    /// Zero until it is read.
+    version: Version,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Due {
     No,
     Yes,
-    /// If the stream has records, and at least so many bytes.
-    WithBytes(u64),
+    /// If the stream has a record at or below this version, or at least so many bytes.
+    If(Option<Version>, Option<u64>),
 }
 
-/// `carried_out` has the floors that all replicas are known to have trimmed through.
-pub(super) async fn due_streams(
-    client: &Client,
-    ledger: &[(StreamId, Retention)],
-    carried_out: &BTreeMap<StreamId, Version>,
-    ages: &VersionAges,
-    described_max: usize,
-) -> Vec<StreamId> {
-    let (mut due, mut undecided) = (Vec::new(), Vec::new());
-    for (stream, retention) in ledger {
-        match judge(retention, carried_out.get(stream).copied().unwrap_or_default(), ages) {
-            Due::No => {}
-            Due::Yes => due.push(*stream),
-            Due::WithBytes(bytes) => undecided.push((*stream, bytes)),
-        }
+impl DueStreams {
+    pub(super) const fn new(described_max: usize) -> Self {
+        Self { described_max, carried_out: BTreeMap::new(), oldest: BTreeMap::new() }
     }
-    for (index, some) in undecided.chunks(described_max).enumerate() {
-        // One log server that is down must not stop the retention on the others.
-        let Ok(states) = client.describe_streams(some.iter().map(|(stream, _)| *stream)).await
-        else {
-            due.extend(undecided[index * described_max..].iter().map(|(stream, _)| *stream));
-            break;
-        };
-        for (state, (stream, bytes)) in states.iter().zip(some) {
-            if state.first_offset < state.next_offset && state.bytes >= *bytes {
-                due.push(*stream);
+
+    pub(super) async fn select(
+        &mut self,
+        client: &Client,
+        ledger: &[(StreamId, Retention)],
+        ages: &VersionAges,
+    ) -> Vec<StreamId> {
+        let (mut due, mut undecided) = (Vec::new(), Vec::new());
+        for (stream, retention) in ledger {
+            match judge(retention, self.carried_out.get(stream).copied().unwrap_or_default(), ages)
+            {
+                Due::No => {}
+                Due::Yes => due.push(*stream),
+                Due::If(expired, bytes) => undecided.push((*stream, expired, bytes)),
             }
         }
+        let (earlier, mut unread) = (std::mem::take(&mut self.oldest), Vec::new());
+        for (index, some) in undecided.chunks(self.described_max).enumerate() {
+            // One log server that is down must not stop the retention on the others.
+            let Ok(states) = client.describe_streams(some.iter().map(|of| of.0)).await else {
+                due.extend(undecided[index * self.described_max..].iter().map(|of| of.0));
+                break;
+            };
+            for (state, &(stream, expired, bytes)) in states.into_iter().zip(some) {
+                if state.first_offset == state.next_offset {
+                    continue;
+                }
+                let known = earlier.get(&stream).filter(|of| of.offset == state.first_offset);
+                let version = known.map_or(Version::ZERO, |of| of.version);
+                let oldest = Oldest { offset: state.first_offset, version };
+                self.oldest.extend(expired.map(|_| (stream, oldest)));
+                if bytes.is_some_and(|bytes| state.bytes >= bytes) {
+                    due.push(stream);
+                } else if known.is_some() && version == Version::ZERO {
+                    // The last pass has dropped nothing, so the next ones may well find nothing either.
+                    unread.extend(expired.map(|expired| (state, expired)));
+                } else if expired >= Some(version) {
+                    due.push(stream);
+                }
+            }
+        }
+        let _timed_out =
+            tokio::time::timeout(READ_TIMEOUT, self.read_oldest(client, &unread)).await;
+        unread.retain(|(state, expired)| self.oldest[&state.stream].version <= *expired);
+        due.extend(unread.iter().map(|(state, _)| state.stream));
+        due
     }
-    due
+
+    async fn read_oldest(&mut self, client: &Client, states: &[(StreamState, Version)]) {
+        let read = async |(state, _): &(StreamState, Version)| {
+            let from = PullFrom::after(vec![state.stream], state.trimmed_through).bytes_max(1);
+            let pulled = client.handle().reader(from).await.ok()?.next(Version::ZERO).await.ok()?;
+            let version = pulled.batches.first()?.version;
+            Some((state.stream, Oldest { offset: state.first_offset, version }))
+        };
+        for some in states.chunks(READS_MAX) {
+            self.oldest.extend(join_all(some.iter().map(read)).await.into_iter().flatten());
+        }
+    }
 }
 
 fn judge(retention: &Retention, carried_out: Version, ages: &VersionAges) -> Due {
@@ -57,13 +114,13 @@ fn judge(retention: &Retention, carried_out: Version, ages: &VersionAges) -> Due
     if policy.is_none() {
         return if retention.allowed(None) > *floor { Due::Yes } else { Due::No };
     }
-    let would_rise = |by_policy| retention.allowed(Some(by_policy)) > *floor;
-    if policy.age_ms > 0 && would_rise(ages.older_than(Duration::from_millis(policy.age_ms))) {
-        Due::WithBytes(0)
-    } else if (1..Policy::UNLIMITED.bytes).contains(&policy.bytes) && would_rise(Version::MAX) {
-        Due::WithBytes(policy.bytes)
-    } else {
-        Due::No
+    let raised = |by_policy| Some(retention.allowed(Some(by_policy))).filter(|new| new > floor);
+    let aged = (policy.age_ms > 0).then(|| ages.older_than(Duration::from_millis(policy.age_ms)));
+    let has_size_limit = (1..Policy::UNLIMITED.bytes).contains(&policy.bytes);
+    let bytes = (has_size_limit && raised(Version::MAX).is_some()).then_some(policy.bytes);
+    match (aged.and_then(raised), bytes) {
+        (None, None) => Due::No,
+        (expired, bytes) => Due::If(expired, bytes),
     }
 }
 
@@ -88,8 +145,8 @@ mod tests {
             ((0, u64::MAX), Some((11, 0)), 10, Due::No),
             ((0, u64::MAX), Some((10, 5)), 10, Due::Yes),
             ((3000, 0), None, 10, Due::No),
-            ((1000, 7), None, 10, Due::WithBytes(0)),
-            ((3000, 7), Some((11, 0)), 10, Due::WithBytes(7)),
+            ((1000, 7), None, 10, Due::If(Some(Version(20)), Some(7))),
+            ((3000, 7), Some((11, 0)), 10, Due::If(None, Some(7))),
             ((1000, 7), Some((10, 0)), 10, Due::No),
         ] {
             let cursor = cursor.map(|(through, lease_ms)| {

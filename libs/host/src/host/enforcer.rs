@@ -16,7 +16,6 @@
 //! Ages and leases are measured on the monotonic clock: see `common::ages`. Every node measures, because any
 //! of them may enforce next. Only the alarm for overdue cursors reads the wall clock.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -33,7 +32,7 @@ use tokio::task::spawn_local;
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
 use super::config::Config;
-use super::due::due_streams;
+use super::due::DueStreams;
 use super::groups::Groups;
 use super::purge::Purge;
 use super::service::Service;
@@ -64,11 +63,9 @@ struct Passes {
     ages: AgesFile,
     audit: AuditRetention,
     purge: Purge,
-    described_max: usize,
+    due: DueStreams,
     /// The ledger could be read since.
     served_since: Instant,
-    /// The floors that were enforced, by stream.
-    carried_out: BTreeMap<StreamId, Version>,
     duty: watch::Sender<tables::Duty>,
     report: Arc<Mutex<Report>>,
 }
@@ -97,9 +94,8 @@ impl Enforcer {
             ages,
             audit: AuditRetention::new(node, &config.knobs),
             purge: Purge::new(described_max),
-            described_max,
+            due: DueStreams::new(described_max),
             served_since: Instant::now(),
-            carried_out: BTreeMap::new(),
             duty: watch::Sender::new(None),
             report: Arc::default(),
         };
@@ -195,9 +191,7 @@ impl Passes {
         });
         let mut failed = None;
         if enforces {
-            let due =
-                due_streams(client, &all, &self.carried_out, &self.ages.ages(), self.described_max)
-                    .await;
+            let due = self.due.select(client, &all, &self.ages.ages()).await;
             let passed = groups.passed(client, &all).await;
             // Policies are enforced even if the groups' offsets are unknown.
             let known = passed.as_ref().ok();
@@ -252,7 +246,7 @@ impl Passes {
                     with(&self.report, |report| {
                         report.found.cursors_dropped += dropped.len() as u64
                     });
-                    self.carried_out.insert(stream, floor);
+                    self.due.carried_out.insert(stream, floor);
                 }
                 Err(error) => result = Err(error).with_context(|| format!("{stream}")),
             }
