@@ -67,9 +67,6 @@ impl Throttle {
         let admitted = match &mut envelope.message {
             Message::Pull(pull) if is_delayed(pull.request) => return Inbound::Ignore,
             Message::Pull(pull) => self.admit_pull(pull, knobs),
-            Message::ReadCatalog(read) if is_delayed(read.request) => return Inbound::Ignore,
-            Message::ReadRows(read) if is_delayed(read.request) => return Inbound::Ignore,
-            Message::ReadCatalog(read) => self.charge_read(read.bytes()).map(drop),
             Message::ReadRows(_) => self.account.pause_within(Read, DELAY_MAX).map(drop),
             other => match other.commit_request() {
                 Some(commit) if is_delayed(commit.request) => return Inbound::Ignore,
@@ -96,9 +93,6 @@ impl Throttle {
                 (pulled.request, self.charge_read(pulled.payload.len()))
             }
             Message::Rows(rows) => (rows.request, self.charge_read(rows.bytes())),
-            Message::CatalogExcerpt(excerpt) => {
-                (excerpt.request, self.charge_read(excerpt.bytes()))
-            }
             // Commits are numbered apart from pulls.
             Message::Refused(refused) if !matches!(envelope.from.role, Role::Proxy(_)) => {
                 self.pulls.remove(&refused.request);
