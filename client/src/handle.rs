@@ -21,6 +21,9 @@ use futures_channel::{mpsc, oneshot};
 use crate::session::{CallId, PullerId, Response, Session};
 use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
 
+/// An attempt to open or create a stream fails if another client deletes it just then.
+const ENSURE_ATTEMPTS_MAX: u32 = 32;
+
 macro_rules! expect_response {
     ($response:expr, $variant:path) => {
         match $response {
@@ -269,12 +272,17 @@ impl SessionHandle {
 
     /// The stream of this name and kind, created if there is none.
     pub async fn ensure_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
-        match self.create_of_kind(name.clone(), kind).await {
-            Err(error) if error.code() == Code::StreamExists => {
-                self.find_of_kind(name, kind).await?.ok_or(error)
+        for _ in 0..ENSURE_ATTEMPTS_MAX {
+            match self.create_of_kind(name.clone(), kind).await {
+                Err(error) if error.code() == Code::StreamExists => {}
+                created => return created,
             }
-            created => created,
+            if let Some(stream) = self.find_of_kind(name.clone(), kind).await? {
+                return Ok(stream);
+            }
         }
+        let detail = format!("other clients keep creating and deleting stream {name:?}");
+        Err(Error::new(Code::Conflict, detail))
     }
 
     /// The [internal](Kind::Internal) stream of this name, created if there is none.
