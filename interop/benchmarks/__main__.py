@@ -65,6 +65,7 @@ def parse(arguments: list[str], defaults: argparse.Namespace | None = None) -> a
     option("--json", action="store_true", help="print JSON lines instead of tables")
     option("--rows", type=settings.positive, metavar="N", help="of backfill and drain")
     option("--megabytes", type=settings.positive, metavar="N", help="of archive and large-transaction")
+    option("--streams", type=settings.positive, metavar="N", help="the larger number, in streams")
     settings.add_options(parser)
     options = parser.parse_args(arguments, defaults)
     if options.write and not (options.all or options.run):

@@ -130,6 +130,7 @@ BENCHMARKS = {
     "archive": Benchmark(
         8, "cargo s3", ignored_tests("operate::archive::figures::", "megabytes", **S3_ENV), tables.archive
     ),
+    "streams": Benchmark(5, "cargo", ignored_tests("sdk::streams_figures::", "streams"), tables.streams),
     "audit": Benchmark(2, "", bench(["audit"], "audit --round-ms 200"), tables.audit),
     "sim-example": Benchmark(2, "cargo", script("sim-example", "1000", "10"), tables.sim_example),
     "resolver": Benchmark(2, "", bench(CONFLICTS, "resolver --workload P2"), tables.resolver),
@@ -147,6 +148,7 @@ SETTINGS = {
     "large-transaction": ("--megabytes 500", "--megabytes 60"),
     "backfill": ("--rows 10000000", "--rows 500000"),
     "archive": ("--megabytes 1000", "--megabytes 20"),
+    "streams": ("--streams 1000000", "--streams 2000"),
     "mtu": ("--transport tcp quic --rounds 5", "--rounds 1 --pull-mb 10"),
 }
 # The released names in scripts/interop, which runs these without SETTINGS.

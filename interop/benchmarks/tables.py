@@ -181,6 +181,23 @@ def archive(results: list[Figures]) -> Rows:
     yield f"commit p99 meanwhile | {busy / 1000:.1f} ms, {busy / idle:.2f} times that without"
 
 
+def streams(results: list[Figures]) -> Rows:
+    few, many = results
+    yield f"measurement | {few['streams']:,} streams | {many['streams']:,} streams | ratio"
+    for title, key, scale, form in (
+        ("creations a second", "creations_per_s", 1, "{:,.0f}"),
+        ("a new client's first commit", "first_commit_ms", 1, "{:.1f} ms"),
+        ("a checkpoint on one stream", "checkpoint_ms", 1, "{:.1f} ms"),
+        ("idle CPU", "idle_cpu_percent", 1, "{:.2f} %"),
+        ("restart until a commit", "start_ms", 1, "{:,.0f} ms"),
+        ("node memory then", "rss_bytes", 1e6, "{:,.0f} MB"),
+        ("restart after deleting them", "emptied_start_ms", 1, "{:,.0f} ms"),
+        ("node memory then", "emptied_rss_bytes", 1e6, "{:,.0f} MB"),
+    ):
+        cells = " | ".join(form.format(run[key] / scale) for run in (few, many))
+        yield f"{title} | {cells} | {many[key] / few[key]:.2f}"
+
+
 def audit(results: list[Figures]) -> Rows:
     (run,) = results
     rounds, cpu = span(run["round_ratios"], ".2f"), 100 * (run["node_cpu_on_over_off"] - 1)

@@ -9,6 +9,7 @@ mod isolation;
 mod retries;
 mod served;
 mod services;
+mod streams_figures;
 mod tables;
 
 use millrace_client::{Bytes, Code, Config, Database, Range, Result, Table};
