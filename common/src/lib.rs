@@ -68,7 +68,7 @@ pub use util::prng::Prng;
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::data::catalog::new_stream::NewStream;
+    pub use crate::data::catalog::new_stream::{NewStream, skipping_ids, skips_ids};
     pub use crate::data::catalog::replica::CatalogReplica;
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
 }

@@ -31,13 +31,13 @@ pub(crate) mod server;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
-use common::internal::NewStream;
+use common::internal::{NewStream, skips_ids};
 use common::message::{CommitOutcome, EpochPlan, Pulled};
 use common::record::decode_records;
 use common::retention::{BULK_CHANGES_MAX, Change, Subject};
 use common::{Code, Cx, Endpoint, InjectedBug, Mark, Note, Refusal, StreamId, Version};
 
-use self::assign::StreamIds;
+use self::assign::{StreamIds, exclude_lower};
 use self::follower::CatalogFollower;
 use crate::Proxy;
 use crate::batch::Transaction;
@@ -135,6 +135,10 @@ impl CatalogView {
         if let Some(new) = NewStream::from_request(&transaction.request) {
             self.ids.assign(&self.follower.replica.catalog, &new, &mut transaction.request);
             (transaction.definitions, transaction.changes) = what_it_changes(transaction)?;
+        } else if let Some(first) = transaction.definitions.first()
+            && skips_ids(&transaction.request)
+        {
+            exclude_lower(self.get(), first.stream, &mut transaction.request);
         }
         transaction.definitions.iter().try_for_each(|entry| self.get().check(entry))?;
         let Some(stream) = self.unknown(transaction) else { return Ok(()) };

@@ -1,9 +1,9 @@
 //! Runs the calls that look up, list and create streams.
 //!
 //! ```text
-//!  call --> read version R --> ReadCatalog at a node, at least R ---.--> list, resolve
-//!                ^         `-> pull the whole catalog through R ----+--> create: commit at R --> look up the
-//! id                `------------- conflict, exists: another client took the name or id ---'
+//!  call --> read version R --> ReadCatalog at a node, at least R --.--> list, resolve
+//!                ^         `-> pull the whole catalog through R ---+--> create: commit at R --> find the id
+//!                `------- conflict, exists: another client took the name or id ---'
 //! ```
 //!
 //! The session builds its own replica only if a caller wants all of it, or if the nodes cannot serve a

@@ -174,6 +174,13 @@ impl Session {
         self.cluster.disconnect_count + self.cluster.epoch().0
     }
 
+    /// Whether every connected node has a release that assigns stream ids.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn assigns_ids(&self) -> bool {
+        self.cluster.assigns_ids()
+    }
+
     /// Whether a commit could be sent now.
     #[must_use]
     pub fn is_serving(&self) -> bool {

@@ -40,8 +40,13 @@ impl StreamIds {
             request.payload.push(encoded.freeze());
         }
         request.reads = with_ids(&request.reads, id, StreamId(u64::MAX));
-        request.writes = with_ids(&request.writes, catalog.next_id().min(id), id);
+        exclude_lower(catalog, id, request);
     }
+}
+
+/// Makes the creations of the unused ids below `id` conflict if they come later.
+pub(super) fn exclude_lower(catalog: &Catalog, id: StreamId, request: &mut CommitRequest) {
+    request.writes = with_ids(&request.writes, catalog.next_id().min(id), id);
 }
 
 fn with_ids(ranges: &Ranges, first: StreamId, last: StreamId) -> Ranges {

@@ -269,27 +269,33 @@ fn requests_without_acks_are_stored_after_a_response_has_failed() {
 }
 
 #[test]
-fn a_topic_is_created_while_a_client_creates_streams_without_a_pause() {
+fn topics_are_created_while_clients_create_streams_without_a_pause() {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use kafka_protocol::messages::CreateTopicsRequest;
+    use kafka_protocol::messages::create_topics_request::CreatableTopic;
+
     let (_directory, node, mut wire) = start(&[]);
-    let is_done = std::sync::atomic::AtomicBool::new(false);
-    let create = async |client: &Client, caller| {
-        for number in (0..).take_while(|_| !is_done.load(std::sync::atomic::Ordering::Relaxed)) {
+    let is_done = AtomicBool::new(false);
+    let create = async |caller| {
+        let client = node.client().await;
+        for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
             client.create_stream(&format!("order-{caller}-{number}")).await.unwrap();
         }
     };
-    let created = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            run(async {
-                let client = node.client().await;
-                futures_util::future::join_all((0..64).map(|caller| create(&client, caller))).await
-            })
-        });
-        wait_until(|| node.cli(&["status"]).one_json()["catalog"]["streams"].as_u64() > Some(200));
-        let created = ["a", "b", "c"].map(|name| metadata(&mut wire, name).topics[0].error_code);
-        is_done.store(true, std::sync::atomic::Ordering::Relaxed);
-        created
+    let codes = std::thread::scope(|scope| {
+        (0..8).for_each(|caller| drop(scope.spawn(move || run(create(caller)))));
+        let codes = Vec::from_iter((0..40).map(|number| {
+            let name = string(&format!("topic-{number}"));
+            let topic = message!(CreatableTopic { name, num_partitions: 3, replication_factor: 1 });
+            wire.call(&message!(CreateTopicsRequest { topics: vec![topic] })).topics[0].error_code
+        }));
+        is_done.store(true, Ordering::Relaxed);
+        codes
     });
-    assert_eq!(created, [0; 3]);
+    assert_eq!(codes, [0; 40]);
+    let ids = run(async { crate::sdk::catalog::created_ids(&node.client().await).await });
+    assert!(ids.len() > 120 && ids.is_sorted(), "{ids:?}");
 }
 
 #[test]

@@ -61,16 +61,7 @@ fn ids_commit_in_ascending_order_beside_a_client_that_chooses_them() {
         let (assigned, ()) = join(join_all(assigned), chosen).await;
         let catalog = clients[0].handle().catalog(Catalog::clone).await.unwrap();
         assert!(assigned.iter().flatten().all(|(id, name)| catalog.find(name) == Some(*id)));
-        let mut pull = clients[0].pull(vec![StreamId::CATALOG], Version::ZERO).await.unwrap();
-        let mut ids = Vec::new();
-        while ids.len() < catalog.iter().count() {
-            for batch in pull.next().await.unwrap().batches {
-                let records = batch.records().unwrap().into_iter();
-                ids.extend(
-                    records.map(|of| StreamDefinition::from_record(&of.record).unwrap().stream),
-                );
-            }
-        }
+        let ids = created_ids(&clients[0]).await;
         assert!(ids.is_sorted(), "{ids:?}");
     });
 }
@@ -117,6 +108,35 @@ fn passes_in_which_no_record_expires_commit_nothing() {
         let floor_count = state(StreamId::RETENTION).await.next_offset.0 - 1;
         assert!(floor_count <= 4, "{floor_count} floors");
     });
+}
+
+#[test]
+fn opening_a_stream_succeeds_while_others_delete_it() {
+    with_node(async |node, _| {
+        let churn = async |_| {
+            let (db, client) = (connect(node).await, node.client().await);
+            for _ in 0..50 {
+                let deleted = client.delete_stream(db.stream("x").await.unwrap().id()).await;
+                assert!(deleted.err().is_none_or(|error| error.code() == Code::UnknownStream));
+            }
+        };
+        join_all((0..4).map(churn)).await;
+    });
+}
+
+/// In the order of their commits.
+pub(crate) async fn created_ids(client: &Client) -> Vec<StreamId> {
+    let count = client.list_streams().await.unwrap().len();
+    let mut pull = client.pull(vec![StreamId::CATALOG], Version::ZERO).await.unwrap();
+    let mut ids = Vec::new();
+    while ids.len() < count {
+        for batch in pull.next().await.unwrap().batches {
+            for delivered in batch.records().unwrap() {
+                ids.push(StreamDefinition::from_record(&delivered.record).unwrap().stream);
+            }
+        }
+    }
+    ids
 }
 
 async fn create_many(client: &Client, count: u64) {

@@ -1,7 +1,7 @@
 //! `millrace-client` against real nodes.
 
 mod api;
-mod catalog;
+pub(crate) mod catalog;
 mod consumers;
 mod engines;
 mod examples;

@@ -1,7 +1,7 @@
-//! The transaction that creates a stream whose id is not known yet.
+//! Creations whose ids concern the proxy.
 //!
-//! It has the records of an ordinary creation, with the id 0 and the header `millrace.assign`. The proxy
-//! replaces them, so they never reach the log. Earlier releases refuse that id.
+//! A [`NewStream`] has the records of an ordinary creation, with the id 0 and the header `millrace.assign`.
+//! The proxy replaces them, so they never reach the log. Earlier releases refuse that id.
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use crate::record::{Record, records};
 use crate::retention::{Change, Policy};
 
 const ASSIGN_HEADER: &str = "millrace.assign";
+const SKIPS_HEADER: &str = "millrace.skips";
 
 /// A creation without an id.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,8 +27,7 @@ impl NewStream {
     /// `None` for any other transaction.
     #[must_use]
     pub fn from_request(request: &CommitRequest) -> Option<Self> {
-        let first = request.sections.first().filter(|first| first.stream == StreamId::CATALOG)?;
-        let record = records(&request.payload.slice(0, first.bytes as usize)?).next()?.ok()?;
+        let record = first_catalog_record(request)?;
         let header = |wanted: &str| record.headers.iter().find(|(name, _)| name == wanted);
         header(ASSIGN_HEADER)?;
         let name = parse_name(&record.key).ok()?.to_owned();
@@ -65,6 +65,26 @@ impl NewStream {
         let (key, name) = (self.name.clone(), Some(self.name.clone()));
         Entry { key, name, kind: self.kind, stream: StreamId::ZERO, compression: None }
     }
+}
+
+/// Marks a transaction's first creation as leaving lower ids unused. They then cannot commit after it.
+#[must_use]
+pub fn skipping_ids(mut creation: Record) -> Record {
+    creation.headers.push((SKIPS_HEADER.into(), Bytes::new()));
+    creation
+}
+
+/// Whether the transaction has a record of [`skipping_ids`].
+#[must_use]
+pub fn skips_ids(request: &CommitRequest) -> bool {
+    let first = first_catalog_record(request);
+    first.is_some_and(|first| first.headers.iter().any(|(name, _)| name == SKIPS_HEADER))
+}
+
+fn first_catalog_record(request: &CommitRequest) -> Option<Record> {
+    let index = request.sections.iter().position(|of| of.stream == StreamId::CATALOG)?;
+    let start = request.sections[..index].iter().map(|of| of.bytes as usize).sum();
+    records(&request.payload.slice(start, request.sections[index].bytes as usize)?).next()?.ok()
 }
 
 #[cfg(test)]

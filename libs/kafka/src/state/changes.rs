@@ -43,7 +43,8 @@ pub(crate) struct Changes {
     /// Set by a TxnOffsetCommit.
     pub(crate) has_pending_offsets: bool,
     pub(crate) priority: Priority,
-    /// The earlier attempts that have lost to another commit.
+    /// The earlier attempts that have lost to another commit. Zero beside a node of release 0.3.0, whose
+    /// proxy would not keep skipped stream ids unused.
     pub(crate) conflict_count: u32,
     /// Set for the second attempt on a full disk.
     uses_reserve: bool,

@@ -157,7 +157,8 @@ impl Store {
                     return Ok((output, Some(committed)));
                 }
                 Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {
-                    conflict_count += 1;
+                    let assigns_ids = self.session.with(|session, _| session.assigns_ids()).await?;
+                    conflict_count = if assigns_ids { conflict_count + 1 } else { 0 };
                 }
                 Some(Err(error @ Error::Wait(_)))
                     if error.code() == Code::DiskFull && !uses_reserve =>

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::Transaction;
 use common::StreamId;
+use common::internal::skipping_ids;
 use common::retention::{CHANGES_MAX, Change};
-use common::transaction::stream_id_key;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -28,7 +28,7 @@ use crate::state::rows::TopicRow;
 use crate::state::{Changes, Priority, State};
 use crate::{Gateway, message};
 
-/// See [`first_id`].
+/// See [`skipped_ids`].
 const DENSE_ATTEMPTS: u32 = 3;
 const SKIPPED_IDS_MIN: u64 = 1024;
 const SKIPPED_IDS_DOUBLINGS_MAX: u32 = 6;
@@ -332,7 +332,8 @@ fn create_streams(
             format!("the cluster would have over {STREAMS_MAX} streams"),
         );
     }
-    let first = first_id(state, changes);
+    let next = state.catalog.next_id().0;
+    let first = next.checked_add(skipped_ids(changes.conflict_count)).unwrap_or(next);
     let create = |(index, id)| {
         let name = if index == 0 { topic.to_owned() } else { format!("{topic}/{index}") };
         if state.catalog.find(&name).is_some() {
@@ -341,21 +342,20 @@ fn create_streams(
                 format!("partition {index} collides with stream {name:?}"),
             );
         }
-        changes.transaction.record(StreamId::CATALOG, &state.catalog.creation(&name, StreamId(id)));
+        let mut creation = state.catalog.creation(&name, StreamId(id));
+        if id == first && first > next {
+            creation = skipping_ids(creation);
+        }
+        changes.transaction.record(StreamId::CATALOG, &creation);
         Ok(id)
     };
-    indexes.zip(first.0..).map(create).collect()
+    indexes.zip(first..).map(create).collect()
 }
 
-/// After repeated conflicts it skips ids, to get ahead of those that a proxy is assigning. Its write of the
-/// skipped ones keeps ids in the order of their commits.
-fn first_id(state: &State, changes: &mut Changes) -> StreamId {
-    let next = state.catalog.next_id();
-    let Some(doublings) = changes.conflict_count.checked_sub(DENSE_ATTEMPTS) else { return next };
-    let skipped = SKIPPED_IDS_MIN << doublings.min(SKIPPED_IDS_DOUBLINGS_MAX);
-    let Some(first) = next.0.checked_add(skipped).map(StreamId) else { return next };
-    changes.transaction.write(&stream_id_key(next), &stream_id_key(first));
-    first
+/// After repeated conflicts, a creation must get ahead of the ids that a proxy is assigning.
+fn skipped_ids(conflict_count: u32) -> u64 {
+    let doublings = conflict_count.checked_sub(DENSE_ATTEMPTS);
+    doublings.map_or(0, |count| SKIPPED_IDS_MIN << count.min(SKIPPED_IDS_DOUBLINGS_MAX))
 }
 
 /// Writes the row with as many of its pending policies as fit one commit.
