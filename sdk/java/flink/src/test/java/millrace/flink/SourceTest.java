@@ -74,7 +74,13 @@ class SourceTest extends ConnectorTestBase {
             assertEquals(List.of("kept"),
                     first(List.of(), "streams=short", consumer, start, "scan.accept-trimmed-streams=true"));
         }
-        assertEquals(List.of("kept"), first(List.of(), "streams=short", consumer, "scan.start=cursor"));
+        // Only a checkpoint records the consent.
+        String start = "scan.start=cursor";
+        assertFails("[short] are trimmed", () -> first(List.of(), "streams=short", consumer, start));
+        checkpointAfter(List.of("kept"), List.of(), "streams=short", consumer, start,
+                "scan.accept-trimmed-streams=true");
+        commit(event("short", null, "later"));
+        assertEquals(List.of("later"), first(List.of(), "streams=short", consumer, start));
         assertEquals(List.of("kept"), first(state, "streams=short"));
     }
 
