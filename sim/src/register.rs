@@ -139,6 +139,10 @@ impl Register {
         answered: bool,
         out: &mut Vec<(Moment, Consultation)>,
     ) {
+        // An operator has stored the same value again. Unlike a rival's claim, that locks no log server.
+        if self.profile.lost_ppm > 0 && self.prng.chance(self.profile.lost_ppm, 8_000_000) {
+            self.overwrite(self.value.clone());
+        }
         let outcome = match request.op {
             RegisterOp::Read => RegisterOutcome::Value(self.revision, self.value.clone()),
             RegisterOp::Cas { expect, value } if expect == self.revision => {

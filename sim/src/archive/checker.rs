@@ -32,8 +32,13 @@ pub(super) struct Checker {
 
 impl Checker {
     pub(super) async fn run(self) {
+        // It gets no later manifest, like a node whose polls fail.
+        let outdated = self.archive.reader(CHECKER, LOCATION, 0);
         while !self.archive.is_due.get() {
             self.executor.pause(PAUSE_MAX).await;
+            if outdated.status().objects < 2 {
+                outdated.refresh().await.unwrap_or_else(|error| self.archive.judge(&error));
+            }
             self.sample().await.unwrap_or_else(|error| self.archive.judge_pull(&error));
         }
         let (version, states) = loop {
@@ -46,7 +51,7 @@ impl Checker {
         self.wait_until_archived(version).await;
         self.wait_until_repaired().await;
         let mut failure_count = 0;
-        while let Err(error) = self.check_archive(version, &states).await {
+        while let Err(error) = self.check_archive(&outdated, version, &states).await {
             self.archive.judge(&error);
             self.pause_after_failure(&mut failure_count, &error).await;
         }
@@ -220,7 +225,18 @@ impl Checker {
         }
     }
 
-    async fn check_archive(&self, version: Version, states: &[StreamState]) -> archive::Result<()> {
+    async fn check_archive(
+        &self,
+        outdated: &Reader,
+        version: Version,
+        states: &[StreamState],
+    ) -> archive::Result<()> {
+        // Merges and purges have deleted objects that its manifest lists.
+        let end = outdated.status().version.min(version);
+        for state in states {
+            self.read_all(outdated, state.stream, state.trimmed_through, end, "I21.outdated")
+                .await?;
+        }
         let reader = self.archive.reader(CHECKER, LOCATION, CACHE_BYTES);
         reader.refresh().await?;
         for state in states {

@@ -208,6 +208,7 @@ fn check_history(manifest: &Manifest, history: History) -> Result<()> {
 
 /// A cluster that has lost commits, or whose copy has archived its own, lacks the newest archived block.
 async fn check_last_block(cx: &Context, capture: &mut Capture, archived: &Pending) -> Result<()> {
+    // The position was served, so it is durable on all log servers, and no read version is below it (I11).
     let now = cx.session.read_version().await?;
     if now < capture.position() {
         return Err(Error::diverged(format!(
