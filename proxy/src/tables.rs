@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use common::catalog::{Catalog, Kind};
+use common::internal::is_last_floor;
 use common::record::{Op, borrowed_records, records};
 use common::retention::{Change, Policy, Subject, Value, is_managed};
 use common::table::{check_record, conflict_key, conflict_key_end};
@@ -33,7 +34,7 @@ pub(crate) fn enforce(
         let bytes = section.bytes as usize;
         let encoded = || request.payload.slice(start, bytes).expect("the request is validated");
         if section.stream == StreamId::RETENTION {
-            check_retention(&encoded(), kind)?;
+            check_retention(&encoded(), catalog, kind)?;
         } else if kind(section.stream) == Kind::Table {
             writes.add(cx.knobs, section.stream, &encoded())?;
         } else if kind(section.stream) == Kind::Internal && request.writes.is_empty() {
@@ -93,9 +94,16 @@ impl TableWrites {
     }
 }
 
-fn check_retention(encoded: &Bytes, kind: impl Fn(StreamId) -> Kind) -> Result<(), Refusal> {
+fn check_retention(
+    encoded: &Bytes,
+    catalog: &Catalog,
+    kind: impl Fn(StreamId) -> Kind,
+) -> Result<(), Refusal> {
     for record in records(encoded).flatten() {
         let Change { stream, subject, value } = Change::from_record(&record)?;
+        if is_last_floor(&record) && !catalog.is_deleted(stream) {
+            return Err(Refusal::new(Code::Malformed, format!("{stream} is not deleted")));
+        }
         let is_allowed = match (kind(stream), subject) {
             (Kind::Plain, _) | (_, Subject::Cursor(_)) => true,
             _ if value == Some(Value::Policy(Policy::UNLIMITED)) => true,

@@ -86,7 +86,7 @@ impl Session {
             work.needs_replica = true;
             work.excerpt = None;
         }
-        // Read versions may go back, but what a session has seen of the catalog must not.
+        // A lookup may have been served beyond its read version.
         let at_least = *work.at_least.get_or_insert(read_version.max(seen));
         let served_through = work.excerpt.as_ref().map(|excerpt| excerpt.through);
         if served_through.is_none() {

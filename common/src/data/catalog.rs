@@ -14,11 +14,13 @@
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
 //! proxy adds conflict keys for the key, the name and the id.
 
+mod forgotten;
 mod fork;
 mod last_cursor;
 pub(crate) mod new_stream;
 pub(crate) mod replica;
 mod reused_offsets;
+pub(crate) mod snapshot;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +28,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::forgotten::Forgotten;
 pub use self::fork::Fork;
 pub use self::last_cursor::LastCursor;
 pub use self::reused_offsets::ReusedOffsets;
@@ -42,6 +45,9 @@ pub const DELETIONS_MAX: usize = 4096;
 pub const KAFKA_STATE: &str = "__kafka/state";
 /// The table in which the API stores the outcomes of requests.
 pub const API_OUTCOMES: &str = "__api/outcomes";
+/// Followed by a prefix, it names the empty stream that has the main cursors of that prefix's subscriptions.
+#[doc(hidden)]
+pub const PREFIX_STREAMS: &str = "__prefix/";
 /// The name of [`StreamId::AUDIT`], which has no catalog entry.
 pub const AUDIT: &str = "__audit";
 
@@ -297,6 +303,8 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
 pub struct Catalog {
     streams: Streams,
     forks: Arc<BTreeMap<Version, Fork>>,
+    /// Empty except in a node's replica.
+    forgotten: Forgotten,
 }
 
 impl Catalog {
@@ -368,7 +376,7 @@ impl Catalog {
             }
             return Ok(());
         }
-        self.check_unused(entry)?;
+        self.check_unknown(entry)?;
         let stream = Stream {
             name: entry.name.as_deref().unwrap_or(&entry.key).into(),
             alias: entry.reused_name().map(|_| entry.key.as_str().into()),
@@ -394,7 +402,7 @@ impl Catalog {
     pub fn creation_of_kind(&self, name: &str, stream: StreamId, kind: Kind) -> Record {
         let aliases = (0_u64..).map(|attempt| format!("__reused/{}.{attempt}", stream.0));
         let mut keys = [name.to_owned()].into_iter().chain(aliases);
-        let key = keys.find(|key| self.find_key(key).is_none());
+        let key = keys.find(|key| !self.has_key(key));
         let key = key.expect("there are more keys than streams");
         Entry { key, name: Some(name.to_owned()), kind, stream, compression: None }.to_record()
     }
@@ -460,7 +468,7 @@ impl Catalog {
             let detail = format!("stream {name:?} already exists as {id}");
             return Err(Refusal::new(Code::StreamExists, detail));
         }
-        if name != key && self.find_key(name).is_none() {
+        if name != key && !self.has_key(name) {
             let detail =
                 format!("the name {name:?} was never used, so it must be the record's key");
             return Err(Refusal::new(Code::Malformed, detail));
@@ -473,6 +481,29 @@ impl Catalog {
     /// # Errors
     /// [`Code::StreamExists`].
     pub fn check_unused(&self, entry: &Entry) -> Result<(), Refusal> {
+        self.check_unknown(entry)?;
+        let Entry { key, stream, .. } = entry;
+        if self.forgotten.has_key(key) || self.is_forgotten(*stream) {
+            let detail =
+                format!("the catalog key {key:?} or the id {stream} belongs to a deleted stream");
+            return Err(Refusal::new(Code::StreamExists, detail));
+        }
+        Ok(())
+    }
+
+    fn has_key(&self, key: &str) -> bool {
+        self.find_key(key).is_some() || self.forgotten.has_key(key)
+    }
+
+    /// Also true for the ids between those of forgotten streams.
+    fn is_forgotten(&self, stream: StreamId) -> bool {
+        !stream.is_system()
+            && stream <= self.forgotten.last_id
+            && self.streams.any(stream).is_none()
+    }
+
+    /// The part of [`Catalog::check_unused`] in which all catalogs agree.
+    fn check_unknown(&self, entry: &Entry) -> Result<(), Refusal> {
         let Entry { key, stream, .. } = entry;
         let detail = match (self.find_key(key), self.name(*stream)) {
             (Some(id), _) if self.is_deleted(id) => {
@@ -480,7 +511,7 @@ impl Catalog {
             }
             (Some(id), _) => format!("stream {key:?} already exists as {id}"),
             (None, Some(name)) => format!("{stream} already exists with the name {name:?}"),
-            (None, None) if self.is_deleted(*stream) => {
+            (None, None) if self.streams.deleted(*stream).is_some() => {
                 format!("{stream} was deleted, and ids are never reused")
             }
             (None, None) => return Ok(()),
@@ -497,7 +528,7 @@ impl Catalog {
     /// Whether the stream was deleted.
     #[must_use]
     pub fn is_deleted(&self, stream: StreamId) -> bool {
-        self.streams.deleted(stream).is_some()
+        self.streams.deleted(stream).is_some() || self.is_forgotten(stream)
     }
 
     /// The deleted streams with their former names, in the order of their ids.
@@ -574,11 +605,22 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn next_id_after(&self, pending: Option<StreamId>) -> StreamId {
-        let last = self.streams.last_id().max(pending);
+        let last = self.last_id().max(pending);
         let above = last.and_then(|last| last.0.checked_add(1)).map(|first| first..=u64::MAX);
-        let mut ids = above.into_iter().flatten().chain(StreamId::FIRST_USER.0..).map(StreamId);
+        let mut ids = above
+            .into_iter()
+            .flatten()
+            .chain(StreamId::FIRST_USER.max(self.forgotten.last_id).0..)
+            .map(StreamId);
         let is_unused = |id: &StreamId| !self.contains(*id) && !self.is_deleted(*id);
         ids.find(is_unused).expect("there are more ids than streams")
+    }
+
+    /// The highest id of any stream, live or deleted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_id(&self) -> Option<StreamId> {
+        self.streams.last_id().max(Some(self.forgotten.last_id).filter(|id| !id.is_system()))
     }
 
     /// Every stream that may have records, by id: also the system streams, and the deleted ones, which keep
@@ -626,7 +668,17 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        self.streams.counts()
+        let (live, deleted) = self.streams.counts();
+        (live, deleted + self.forgotten.count())
+    }
+
+    /// Whether a subscription by `prefix` reads this stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_under(&self, stream: StreamId, prefix: &str) -> bool {
+        self.streams.live(stream).is_some_and(|of| {
+            of.kind != Kind::Internal && of.name.starts_with(prefix) && *of.name != *API_OUTCOMES
+        })
     }
 }
 

@@ -39,6 +39,20 @@ pub enum Selector {
     Tables,
     /// The stream that had a name at a version, even if it has been deleted since.
     NameAt(String, Version),
+    /// The streams that were deleted after a version, and whose names had a prefix.
+    DeletedAfter(String, Version),
+    /// Like `Predecessors`, but it may leave out those that were deleted through a version.
+    PredecessorsAfter(StreamId, Version),
+    /// The stream with the highest id, live or deleted.
+    Last,
+}
+
+impl Selector {
+    /// Whether it needs [`PREFIX_PROTOCOL`](crate::wire::PREFIX_PROTOCOL).
+    #[must_use]
+    pub const fn is_of_protocol_11(&self) -> bool {
+        matches!(self, Self::DeletedAfter(..) | Self::PredecessorsAfter(..) | Self::Last)
+    }
 }
 
 /// Node to client: the selected streams as of one version.
@@ -58,6 +72,7 @@ pub struct CatalogExcerpt {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ExcerptStream {
     pub id: StreamId,
+    /// Empty for a deleted stream that the node has forgotten. Its `deleted_at` may then be too high.
     pub name: String,
     pub alias: Option<String>,
     pub kind: String,
@@ -83,6 +98,7 @@ impl ReadCatalog {
             Selector::Name(name)
             | Selector::Prefix(name)
             | Selector::DeletedPrefix(name)
+            | Selector::DeletedAfter(name, _)
             | Selector::NameAt(name, _) => Some(name),
             _ => None,
         });

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use common::archive::{Request, Response};
 use common::disk::{DiskCompletion, DiskRequest};
+use common::internal::CatalogSnapshot;
 use common::joined::JoinedNodes;
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
@@ -14,6 +15,17 @@ use common::{
 
 pub use crate::report::status;
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
+
+/// The node's replica of the catalog, to be stored for [`resume_catalog`].
+#[must_use]
+pub fn catalog_snapshot(node: &Node) -> Option<CatalogSnapshot> {
+    node.catalog.snapshot()
+}
+
+/// Saves a node that has not started yet from reading the whole catalog. Any snapshot is safe.
+pub fn resume_catalog(node: &mut Node, snapshot: CatalogSnapshot) {
+    node.catalog.resume(snapshot);
+}
 
 /// Handles one input, and the messages between local roles that follow from it.
 pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {

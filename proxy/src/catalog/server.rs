@@ -13,7 +13,8 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use common::internal::{LOOKUP_STREAMS_MAX, Selector};
+use common::catalog::Catalog;
+use common::internal::{CatalogSnapshot, LOOKUP_STREAMS_MAX, Selector};
 use common::message::{EpochPlan, Pulled, ReadCatalog, Refused};
 use common::{
     Code, Cx, Endpoint, Epoch, LogBug, Mark, Message, Refusal, RequestId, Time, Timer, Version,
@@ -31,6 +32,8 @@ pub struct CatalogServer {
     timer: Timer,
     /// `None` until an epoch serves.
     follower: Option<CatalogFollower>,
+    /// That of an earlier life, until the replica has begun.
+    snapshot: Option<CatalogSnapshot>,
     /// The recovery version of that epoch. A replica below it is still being loaded.
     loaded_at: Version,
     /// By the version that each needs, with its arrival time.
@@ -46,11 +49,23 @@ impl CatalogServer {
         Self {
             timer,
             follower: None,
+            snapshot: None,
             loaded_at: Version::ZERO,
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
             armed: None,
         }
+    }
+
+    /// Lets the replica begin there, if the cluster's catalog turns out to continue it.
+    pub fn resume(&mut self, snapshot: CatalogSnapshot) {
+        self.snapshot = Some(snapshot);
+    }
+
+    /// What a later life can [resume](CatalogServer::resume) from.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<CatalogSnapshot> {
+        self.follower.as_ref()?.snapshot()
     }
 
     /// Discards the replica if the new epoch lacks its versions, because an operator has accepted their loss.
@@ -70,6 +85,7 @@ impl CatalogServer {
             Some(earlier) => follower.adopt(earlier),
             None => self.loaded_at = plan.recovery_version,
         }
+        follower.offer(self.snapshot.as_ref(), plan);
         self.follower = Some(follower);
         self.advance(cx, CatalogFollower::pull);
     }
@@ -81,6 +97,7 @@ impl CatalogServer {
         if let Some(own) = &self.follower {
             proxy.catalog.follower.adopt(own);
         }
+        proxy.catalog.follower.offer(self.snapshot.as_ref(), plan);
         proxy
     }
 
@@ -91,10 +108,16 @@ impl CatalogServer {
         }
     }
 
+    /// `None` until an epoch serves.
+    #[must_use]
+    pub fn catalog(&self) -> Option<&Catalog> {
+        self.follower.as_ref().map(|follower| &follower.replica.catalog)
+    }
+
     /// The numbers of live and of deleted streams.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
-        self.follower.as_ref().map_or((0, 0), |follower| follower.replica.catalog.counts())
+        self.catalog().map_or((0, 0), Catalog::counts)
     }
 
     /// Takes a lookup, or a log server's response.
@@ -187,6 +210,7 @@ impl CatalogServer {
     ) {
         let Some(follower) = &mut self.follower else { return };
         let replica = &follower.replica;
+        self.snapshot.take_if(|_| replica.through > Version::ZERO);
         // One step builds a bounded amount, and the timer continues at once.
         let mut built_count = 0;
         while built_count < LOOKUP_STREAMS_MAX

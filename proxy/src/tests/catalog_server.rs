@@ -1,5 +1,6 @@
 //! A node's replica of the catalog, with scripted responses of a log server.
 
+use common::catalog::{Catalog, Fork};
 use common::internal::Selector;
 use common::message::{Pull, Pulled, PulledBlock, PulledVersion, ReadCatalog};
 use common::{Code, Offset, Output};
@@ -24,7 +25,16 @@ fn last_pull(mut messages: Vec<Message>) -> Pull {
 /// Responds with the creation of the stream that has the version as its id and name.
 fn respond(server: &mut CatalogServer, pull: &Pull, version: u64, offset: u64) -> Vec<Message> {
     let definition = StreamDefinition { name: version.to_string(), stream: StreamId(version) };
-    let (body, version) = (definition.to_record().to_block(), Version(version));
+    respond_with(server, pull, (version, offset), definition.to_record().to_block())
+}
+
+fn respond_with(
+    server: &mut CatalogServer,
+    pull: &Pull,
+    (version, offset): (u64, u64),
+    body: bytes::Bytes,
+) -> Vec<Message> {
+    let version = Version(version);
     let pulled = Pulled {
         request: pull.request,
         after: pull.after,
@@ -138,4 +148,29 @@ fn lookups_fail_only_if_every_log_server_is_damaged() {
         Vec::from_iter(all.iter().map(Message::name))
     });
     assert_eq!(responses, [["Pull"], ["Refused"]]);
+}
+
+#[test]
+fn a_snapshot_is_used_only_if_the_log_has_its_last_block_and_no_later_fork() {
+    let restart = |recovery_version| {
+        let plan =
+            EpochPlan { recovery_version: Version(recovery_version), ..plan(1, &[""], 1, 1) };
+        let mut server = CatalogServer::new(Timer(0));
+        server.resume(loaded().0.snapshot().unwrap());
+        let pull = last_pull(sent(0, |cx| server.follow(cx, &plan)));
+        (server, pull)
+    };
+    assert_eq!(restart(1999).1.after, Version::ZERO);
+    for (version, offset, after) in [(2000, 0, 2000), (2000, 1, 0), (2001, 0, 0)] {
+        let (mut server, pull) = restart(3000);
+        assert_eq!((pull.after, server.counts().0), (Version(1999), 0));
+        let next = last_pull(respond(&mut server, &pull, version, offset));
+        assert_eq!((next.after, server.counts().0), (Version(after), usize::from(after > 0)));
+    }
+    let (mut server, pull) = restart(3000);
+    let next = last_pull(respond(&mut server, &pull, 2000, 0));
+    let [fork, _] =
+        Fork::new(Version(2000), Version(2500)).records(Catalog::default(), StreamId(2001));
+    let next = last_pull(respond_with(&mut server, &next, (2500, 1), fork.to_block()));
+    assert_eq!((next.after, server.counts().0), (Version::ZERO, 0));
 }

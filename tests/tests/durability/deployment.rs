@@ -144,7 +144,7 @@ impl Deployment {
     }
 
     /// The directory with the register and the certificates.
-    fn home(&self) -> PathBuf {
+    pub(crate) fn home(&self) -> PathBuf {
         if self.replicas == 1 { self.directory(1) } else { self.root().to_owned() }
     }
 

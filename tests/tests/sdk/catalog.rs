@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use client::{Client, Transaction};
+use client::{Client, PullFrom, Transaction};
 use common::catalog::{Catalog, StreamDefinition};
 use common::internal::LOOKUP_STREAMS_MAX;
 use common::{StreamId, Version};
@@ -124,6 +124,48 @@ fn opening_a_stream_succeeds_while_others_delete_it() {
     });
 }
 
+#[test]
+fn forgotten_streams_stay_deleted_over_restarts_and_their_names_stay_usable() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = ["--retention-seconds", "0", "--knob", "deleted_streams_max=10"];
+    let (mut node, file) =
+        (Node::start(directory.path(), &options), directory.path().join("catalog"));
+    let mut deleted = run(async {
+        let client = node.client().await;
+        create_many(&client, 8192).await;
+        let ids = Vec::from_iter((1000..9191).map(StreamId));
+        for some in ids.chunks(4096) {
+            client.delete_streams(some.to_vec()).await.unwrap();
+        }
+        ids
+    });
+    tests::wait_until(|| file.metadata().is_ok_and(|of| of.len() < 400_000));
+    for is_damaged in [false, true] {
+        node.kill();
+        if is_damaged {
+            std::fs::write(&file, "MRCT").unwrap();
+        }
+        node.start_again();
+        run(async {
+            let (client, db) = (node.client().await, connect(&node).await);
+            let again = db.stream("order-7").await.unwrap();
+            assert!(again.id() > StreamId(9191) && db.find("order-8191").await.is_ok());
+            assert_eq!(code(db.find("order-8").await), Code::UnknownStream);
+            let mut pull = client
+                .handle()
+                .reader(PullFrom::after(vec![deleted[0]], Version::ZERO).until_deleted())
+                .await
+                .unwrap();
+            assert_eq!(pull.next(Version::ZERO).await.unwrap_err().code(), Code::UnknownStream);
+            client.delete_stream(again.id()).await.unwrap();
+            deleted.push(again.id());
+            let listed = client.list_deleted_streams().await.unwrap();
+            assert!(listed.iter().map(|(_, id)| id).eq(&deleted));
+        });
+        assert_eq!(node.stderr().contains("catalog_cache"), is_damaged);
+    }
+}
+
 /// In the order of their commits.
 pub(crate) async fn created_ids(client: &Client) -> Vec<StreamId> {
     let count = client.list_streams().await.unwrap().len();
@@ -139,7 +181,7 @@ pub(crate) async fn created_ids(client: &Client) -> Vec<StreamId> {
     ids
 }
 
-async fn create_many(client: &Client, count: u64) {
+pub(crate) async fn create_many(client: &Client, count: u64) {
     for first in (0..count).step_by(1000) {
         let mut transaction = Transaction::new();
         transaction.read_version(client.read_version().await.unwrap());

@@ -4,8 +4,8 @@
 //! Neither needs a proxy, but the lookup waits for a node that has seen an epoch serve. Once a call has seen
 //! the catalog at some version, no puller passes a deletion before it.
 
-use common::internal::Selector;
-use common::message::{Message, ReadCatalog};
+use common::internal::{LOOKUP_STREAMS_MAX, Selector};
+use common::message::{CatalogExcerpt, Message, ReadCatalog};
 use common::{Cx, LIFE_VERSIONS_MAX, Refusal, RequestId, StreamId, Version};
 
 use super::state::Extent;
@@ -87,7 +87,15 @@ impl Session {
     /// Handles the response to a puller's lookup.
     pub(in crate::session) fn handle_past(&mut self, cx: &mut Cx<'_>, id: PullerId, reply: Reply) {
         let puller = self.pullers.get_mut(&id).expect("a closed puller has no request");
-        if let Reply::Message(Message::CatalogExcerpt(mut excerpt)) = reply {
+        // The version of a forgotten deletion is only an upper bound.
+        let is_exact = |of: &CatalogExcerpt| {
+            of.streams
+                .iter()
+                .all(|of| !of.name.is_empty() || of.deleted_at <= Some(puller.position))
+        };
+        if let Reply::Message(Message::CatalogExcerpt(mut excerpt)) = reply
+            && is_exact(&excerpt)
+        {
             for stream in excerpt.streams.drain(..) {
                 if let Some(version) = stream.deleted_at.filter(|at| *at > Version::ZERO) {
                     puller.note_deletion(version, stream.id);
@@ -139,6 +147,9 @@ impl Session {
     }
 
     fn read_past(&mut self, cx: &mut Cx<'_>, id: PullerId, at_least: Version) {
+        if self.pullers[&id].streams.len() > LOOKUP_STREAMS_MAX {
+            self.set_catalog_extent(cx, Extent::Whole);
+        }
         let streams = self.pullers[&id].streams.iter().copied();
         let past = if self.catalog.extent == Extent::Whole {
             let deleted = |stream| Some((self.catalog.replica.deleted_at(stream)?, stream));

@@ -40,6 +40,21 @@ impl Stream {
 }
 
 impl Streams {
+    /// Much faster than adding each. Names, aliases and ids are unique.
+    pub(super) fn new(live: Vec<(StreamId, Stream)>, deleted: Vec<(StreamId, Stream)>) -> Self {
+        let tables = live.iter().filter(|(_, of)| of.kind == Kind::Table);
+        let aliases =
+            live.iter().chain(&deleted).filter_map(|(id, of)| Some((of.alias.clone()?, *id)));
+        Self {
+            live_names: sorted_map(live.iter().map(|(id, of)| (of.name.clone(), *id))),
+            tables: sorted_map(tables.map(|(id, _)| (*id, ()))),
+            deleted_names: sorted_map(deleted.iter().map(|(id, of)| ((of.name.clone(), *id), ()))),
+            aliases: sorted_map(aliases),
+            live: sorted_map(live.into_iter()),
+            deleted: sorted_map(deleted.into_iter()),
+        }
+    }
+
     /// A live stream of the same name counts as deleted.
     pub(super) fn add_live(&mut self, id: StreamId, stream: Stream) {
         if let Some(previous) = self.find(&stream.name) {
@@ -64,6 +79,20 @@ impl Streams {
         self.live_names.remove_cow(&stream.name);
         self.tables.remove_cow(&id);
         self.add_deleted(id, stream);
+    }
+
+    /// Removes a deleted stream.
+    pub(super) fn forget(&mut self, id: StreamId) -> Option<Stream> {
+        let stream = self.deleted.remove_cow(&id)?;
+        self.deleted_names.remove_cow(&(stream.name.clone(), id));
+        if let Some(alias) = &stream.alias {
+            self.aliases.remove_cow(alias);
+        }
+        Some(stream)
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = StreamId> {
+        self.live.into_iter().chain(&self.deleted).map(|(id, _)| *id)
     }
 
     pub(super) fn set_compression(&mut self, id: StreamId, compression: Compression) {
@@ -135,4 +164,16 @@ impl Streams {
             self.aliases.insert_cow(alias.clone(), id);
         }
     }
+}
+
+/// Sorted input fills each chunk once.
+pub(super) fn sorted_map<K: Ord + Clone, V: Clone>(
+    entries: impl Iterator<Item = (K, V)>,
+) -> Map<K, V> {
+    let mut entries = Vec::from_iter(entries);
+    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    // `insert_many` takes quadratic time in the size of its input.
+    entries
+        .chunks(32 * CHUNK_ENTRIES)
+        .fold(Map::new(), |map, some| map.insert_many(some.iter().cloned()))
 }

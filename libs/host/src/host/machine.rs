@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use common::internal::CatalogSnapshot;
 use common::message::StatusReply;
 use common::wire::Envelope;
 use common::{Knobs, Prng, Time, WallTime};
@@ -82,6 +83,10 @@ impl Machine {
 
     pub(super) fn handle_readiness_reply(&mut self, reply: &StatusReply) {
         self.readiness.handle_reply(self.now(), reply);
+    }
+
+    pub(super) fn catalog_snapshot(&self) -> Option<CatalogSnapshot> {
+        internal::catalog_snapshot(&self.node)
     }
 
     /// The part of the status that comes from the node.

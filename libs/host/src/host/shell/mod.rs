@@ -29,6 +29,7 @@ use futures_util::future::LocalBoxFuture;
 use node::Readiness;
 use node::internal::{Action, Input};
 
+use super::catalog_file::CatalogFile;
 use super::credentials::Credentials;
 use super::disk::Disk;
 use super::idle::IdlePoll;
@@ -72,6 +73,7 @@ pub struct Shell {
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     services: Services,
+    catalog_file: CatalogFile,
     disk: Disk,
     credentials: Credentials,
     meters: Meters,
@@ -206,6 +208,9 @@ impl Shell {
         self.step(Input::WaitingForSpace(is_waiting));
         if self.monitor.take_due(now) {
             self.observe(now);
+        }
+        if let Some(snapshot) = self.machine.catalog_snapshot() {
+            self.catalog_file.save_if_due(snapshot);
         }
         for poll in self.monitor.polls(now, self.peers.me.endpoint(Role::Node)) {
             self.peers.send(&poll);

@@ -8,10 +8,12 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use common::{Peer, Prng};
 use node::Node;
+use node::internal::resume_catalog;
 use sequencer::leader::Topology;
 
 use super::Shell;
 use crate::host::ages::AgesFile;
+use crate::host::catalog_file::CatalogFile;
 use crate::host::config::Config;
 use crate::host::credentials::{Credentials, certificates};
 use crate::host::disk::Disk;
@@ -71,6 +73,8 @@ impl Shell {
         if let Some(archive) = &config.archive {
             node = node.with_archive(archive.budget_bytes);
         }
+        let (catalog_file, snapshot) = CatalogFile::open(directory, config.disk.reserve_free_bytes);
+        snapshot.into_iter().for_each(|snapshot| resume_catalog(&mut node, snapshot));
         let mut shell = Self {
             mesh: place.map(|place| Mesh::new(peer, rng.next(), place.clone())).transpose()?,
             machine: Machine::new(node, config.knobs.clone(), rng),
@@ -81,6 +85,7 @@ impl Shell {
             proxy_threads,
             register,
             services,
+            catalog_file,
             disk,
             credentials,
             meters: Default::default(),
