@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use common::ages::VersionAges;
 use common::message::{Place, StreamState};
-use common::retention::{CHANGES_MAX, Change, Cursor, Ledger, Policy, Subject, after_trim};
+use common::retention::{CHANGES_MAX, Change, Cursor, Ledger, Policy, Subject};
 use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 
 use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Want};
@@ -288,15 +288,17 @@ impl Session {
             }
             _ => Change::to_record,
         };
-        let is_copy = matches!(work.want, Want::Tidy);
+        let is_tidy = matches!(work.want, Want::Tidy);
+        let is_copy = is_tidy || matches!(work.want, Want::Trim { .. } | Want::ManagedTrim { .. });
         work.outcome = Some(outcome);
         for change in changes {
             let mut record = to_record(change);
             if let Subject::Cursor(name) = &change.subject
                 && is_copy
-                && self.retention.ledger.is_after_trim(change.stream, name)
             {
-                record = after_trim(record);
+                let mut tags = self.retention.ledger.tags(change.stream, name);
+                tags.is_after_trim &= is_tidy;
+                record = tags.add_to(record);
             }
             transaction.record(StreamId::RETENTION, &record);
         }
@@ -415,7 +417,11 @@ impl Session {
         for batch in &pulled.batches {
             for delivered in batch.records()? {
                 let ledger = &mut self.retention.ledger;
-                ledger.apply_record(batch.version, batch.commit_time, &delivered.record)?;
+                let stream =
+                    ledger.apply_record(batch.version, batch.commit_time, &delivered.record)?;
+                if ledger.stream(stream).is_none() {
+                    self.retention.trimmed.remove(&stream);
+                }
             }
         }
         assert!(pulled.through >= self.retention.through, "the ledger goes backwards");

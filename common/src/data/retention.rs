@@ -42,6 +42,7 @@
 //! rewritten so that its old record can be trimmed, the new record carries the original time.
 
 mod ledger;
+pub(crate) mod tags;
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,6 @@ use crate::{Code, Refusal, StreamId, Version, WallTime};
 const VALUE_FORMAT: u8 = 1;
 /// Marks a change that Millrace makes itself; see [`Change::to_managed_record`].
 const MANAGED_HEADER: &str = "millrace.managed";
-/// See [`after_trim`].
-const AFTER_TRIM_HEADER: &str = "millrace.after_trim";
 /// The flags of a cursor's value.
 const DROPS: u8 = 1;
 const BEGINS: u8 = 2;
@@ -328,15 +327,6 @@ impl Change {
 #[must_use]
 pub fn managed(mut record: Record) -> Record {
     record.headers.push((MANAGED_HEADER.into(), Bytes::new()));
-    record
-}
-
-/// Marks the record of a cursor that began after trimmed records, and has not advanced since. Its consumer
-/// may not have learned of them yet.
-#[doc(hidden)]
-#[must_use]
-pub fn after_trim(mut record: Record) -> Record {
-    record.headers.push((AFTER_TRIM_HEADER.into(), Bytes::new()));
     record
 }
 

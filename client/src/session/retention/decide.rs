@@ -17,7 +17,8 @@ use crate::session::state::Session;
 impl Session {
     pub(super) fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {
         let stream = self.retention_work(key).stream;
-        let entry = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
+        let stored = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
+        let entry = self.retention.ledger.inherited(stream);
         let work = self.retention_work(key);
         // The policy may have changed during a lookup, and a result for one limit does not fit another.
         if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
@@ -35,8 +36,9 @@ impl Session {
                 Decision::Answer(Ok(Response::ReadVersion(read_version)))
             }
             Want::List => {
-                let all = self.retention.ledger.iter();
-                let all = all.map(|(stream, entry)| (stream, entry.clone())).collect();
+                let ledger = &self.retention.ledger;
+                let all =
+                    ledger.iter().map(|(stream, _)| (stream, ledger.inherited(stream))).collect();
                 Decision::Answer(Ok(Response::Retention(all)))
             }
             Want::Create(NewCursor { name, start, lease_ms, expiry, .. }) => {
@@ -82,7 +84,11 @@ impl Session {
             },
             Want::Drop { name } if !entry.cursors.contains_key(&name) => no_cursor(&name),
             Want::Drop { name } => {
-                Decision::Commit(vec![Change::drop_cursor(stream, &name)], Outcome::Done)
+                // The prefix's cursor would go on holding new streams.
+                let streams =
+                    [stream].into_iter().chain(self.retention.ledger.main_of_last(stream, &name));
+                let drops = streams.map(|stream| Change::drop_cursor(stream, &name));
+                Decision::Commit(drops.collect(), Outcome::Done)
             }
             Want::Policy(policy) | Want::ManagedPolicy(policy) if policy == entry.policy => {
                 Decision::Answer(Ok(Response::Retained))
@@ -91,11 +97,11 @@ impl Session {
                 Decision::Commit(vec![Change::policy(stream, policy)], Outcome::Done)
             }
             Want::Trim { through } | Want::ManagedTrim { through } => {
-                decide_trim(cx, stream, &entry, through.min(read_version))
+                decide_trim(cx, stream, (&stored, &entry), through.min(read_version))
             }
             Want::Enforce(clock, read_through) => {
                 let limit = if entry.policy.is_none() { read_through } else { Version::MAX };
-                self.decide_enforce(cx, stream, (entry, &clock), &located, read_version.min(limit))
+                self.decide_enforce(cx, stream, (stored, &clock), &located, read_version.min(limit))
             }
             Want::Tidy => self.decide_tidy(read_version, has_written),
         }
@@ -243,10 +249,11 @@ pub(super) fn judge_new(
     Ok(())
 }
 
-pub(super) fn decide_trim(
+/// Also stores the positions that cursors have inherited, because no floor passes a stored one (I13).
+fn decide_trim(
     cx: &mut Cx<'_>,
     stream: StreamId,
-    entry: &Retention,
+    (stored, entry): (&Retention, &Retention),
     through: Version,
 ) -> Decision {
     if through <= entry.floor {
@@ -260,5 +267,11 @@ pub(super) fn decide_trim(
             format!("cannot trim through {through}: cursor {name:?} is at {}", cursor.through);
         return Decision::Answer(Err(Error::new(Code::CursorHolds, detail)));
     }
-    Decision::Commit(vec![Change::floor(stream, through)], Outcome::Trim(through))
+    let passed = stored.cursors.iter().filter(|(_, cursor)| cursor.through < through);
+    let moved =
+        passed.map(|(name, cursor)| Change::cursor(stream, name, Cursor { through, ..*cursor }));
+    Decision::Commit(
+        moved.chain([Change::floor(stream, through)]).collect(),
+        Outcome::Trim(through),
+    )
 }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{AFTER_TRIM_HEADER, Change, Policy, Retention, Subject, Value};
+use super::tags::{CursorTags, is_last_floor};
+use super::{Change, Cursor, Policy, Retention, Subject, Value};
 use crate::record::Record;
 use crate::{Refusal, StreamId, Version, WallTime};
 
@@ -19,39 +20,69 @@ pub struct Ledger {
     by_age: BTreeSet<(Version, StreamId, Subject)>,
     /// For a cursor whose last record is a copy: the version of the earliest record seen of that renewal.
     copied_from: BTreeMap<(StreamId, Subject), Version>,
-    /// The cursors by name, and whether each is [after a trim](super::after_trim).
-    by_name: BTreeMap<(String, StreamId), bool>,
+    /// The cursors by name.
+    consumers: BTreeMap<String, Consumer>,
+    cursor_count: usize,
     /// The record count of each version that is not forgotten yet.
     records: VecDeque<(Version, u64)>,
     record_count: u64,
 }
 
+/// The cursors of one name.
+#[derive(Clone, Debug, Default)]
+struct Consumer {
+    tags: BTreeMap<StreamId, CursorTags>,
+    /// Those that belong to no subscription.
+    separate: BTreeSet<StreamId>,
+    /// The main ones of subscriptions by prefix.
+    prefix_streams: BTreeSet<StreamId>,
+}
+
+impl Consumer {
+    /// The other cursors of a main one.
+    fn under(&self, main: StreamId) -> impl DoubleEndedIterator<Item = StreamId> {
+        let own = self
+            .tags
+            .iter()
+            .filter(move |(_, of)| of.subscription.is_some_and(|id| id.main == main));
+        own.map(|(stream, _)| *stream).filter(move |stream| *stream != main)
+    }
+}
+
 impl Ledger {
-    /// Like [`Ledger::apply`], but also with what the record's headers say.
+    /// Like [`Ledger::apply`], but also with what the record's headers say. Returns its stream.
     #[doc(hidden)]
     pub fn apply_record(
         &mut self,
         version: Version,
         commit_time: WallTime,
         record: &Record,
-    ) -> Result<(), Refusal> {
-        let change = Change::from_record(record)?;
-        let marked = match (&change.subject, change.value) {
-            (Subject::Cursor(name), Some(_))
-                if record.headers.iter().any(|(header, _)| header == AFTER_TRIM_HEADER) =>
-            {
-                Some((name.clone(), change.stream))
-            }
-            _ => None,
-        };
-        self.apply(version, commit_time, change);
-        self.by_name.extend(marked.map(|cursor| (cursor, true)));
-        Ok(())
+    ) -> Result<StreamId, Refusal> {
+        let mut change = Change::from_record(record)?;
+        if change.subject == Subject::Floor && is_last_floor(record) {
+            change.value = None;
+            self.streams.entry(change.stream).or_default().floor = Version::ZERO;
+        }
+        let stream = change.stream;
+        self.apply_tagged(version, commit_time, change, CursorTags::from_record(record));
+        Ok(stream)
     }
 
     /// Applies a record of `version`. Records must come in log order.
     pub fn apply(&mut self, version: Version, commit_time: WallTime, change: Change) {
-        let Change { stream, subject, value } = change;
+        self.apply_tagged(version, commit_time, change, CursorTags::default());
+    }
+
+    fn apply_tagged(
+        &mut self,
+        version: Version,
+        commit_time: WallTime,
+        Change { stream, subject, value }: Change,
+        tags: CursorTags,
+    ) {
+        if let Subject::Cursor(name) = &subject {
+            self.set_tags(stream, name, value.map(|_| tags));
+        }
         self.record_count += 1;
         self.count_record(version);
         let key = (stream, subject);
@@ -75,12 +106,10 @@ impl Ledger {
                 if cursor.renewed == WallTime(0) {
                     cursor.renewed = commit_time;
                 }
-                self.by_name.insert((name.clone(), stream), false);
                 entry.cursors.insert(name, cursor);
             }
             (Subject::Cursor(name), _) => {
                 entry.cursors.remove(&name);
-                self.by_name.remove(&(name, stream));
             }
             (Subject::Floor, Some(Value::Floor(through))) => {
                 entry.floor = entry.floor.max(through);
@@ -91,6 +120,22 @@ impl Ledger {
         }
         if *entry == Retention::default() {
             self.streams.remove(&stream);
+        }
+    }
+
+    fn set_tags(&mut self, stream: StreamId, name: &str, tags: Option<CursorTags>) {
+        let consumer = self.consumers.entry(name.to_owned()).or_default();
+        self.cursor_count -= usize::from(consumer.tags.remove(&stream).is_some());
+        consumer.separate.remove(&stream);
+        consumer.prefix_streams.remove(&stream);
+        if let Some(tags) = tags {
+            self.cursor_count += 1;
+            consumer.tags.insert(stream, tags);
+            consumer.separate.extend(tags.subscription.is_none().then_some(stream));
+            let main = tags.subscription.filter(|id| id.has_prefix && id.main == stream);
+            consumer.prefix_streams.extend(main.map(|id| id.main));
+        } else if consumer.tags.is_empty() {
+            self.consumers.remove(name);
         }
     }
 
@@ -124,25 +169,112 @@ impl Ledger {
         self.copied_from.get(&key).or_else(|| self.written.get(&key)).copied()
     }
 
-    /// The streams that have a cursor of this name.
-    #[doc(hidden)]
-    pub fn streams_of(&self, name: &str) -> impl Iterator<Item = StreamId> {
-        let of_name = (name.to_owned(), StreamId::ZERO)..=(name.to_owned(), StreamId(u64::MAX));
-        self.by_name.range(of_name).map(|((_, stream), _)| *stream)
-    }
-
-    /// See [`after_trim`](super::after_trim).
+    /// Like [`Ledger::stream`], with the positions that its cursors [inherit](CursorTags::inherits).
     #[doc(hidden)]
     #[must_use]
-    pub fn is_after_trim(&self, stream: StreamId, name: &str) -> bool {
-        self.by_name.get(&(name.to_owned(), stream)) == Some(&true)
+    pub fn inherited(&self, stream: StreamId) -> Retention {
+        let mut retention = self.stream(stream).cloned().unwrap_or_default();
+        for (name, cursor) in &mut retention.cursors {
+            *cursor = self.inherited_cursor(stream, name).unwrap_or(*cursor);
+        }
+        retention
+    }
+
+    /// A cursor, with the position that it [inherits](CursorTags::inherits).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn inherited_cursor(&self, stream: StreamId, name: &str) -> Option<Cursor> {
+        let cursor = |stream| self.streams.get(&stream)?.cursors.get(name);
+        let (own, tags) = (*cursor(stream)?, self.tags(stream, name));
+        let main = tags
+            .subscription
+            .filter(|id| tags.inherits && self.tags(id.main, name).subscription == Some(*id))
+            .and_then(|id| cursor(id.main))
+            .filter(|main| main.through > own.through);
+        Some(main.map_or(own, |main| Cursor {
+            through: main.through,
+            renewed: main.renewed,
+            ..own
+        }))
+    }
+
+    /// Those of a cursor's last record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tags(&self, stream: StreamId, name: &str) -> CursorTags {
+        self.consumers.get(name).and_then(|of| of.tags.get(&stream)).copied().unwrap_or_default()
+    }
+
+    /// The names of the cursors.
+    #[doc(hidden)]
+    pub fn consumers(&self) -> impl Iterator<Item = &str> {
+        self.consumers.keys().map(String::as_str)
+    }
+
+    /// The streams that have a cursor of this name.
+    #[doc(hidden)]
+    pub fn streams_of(&self, name: &str) -> impl Iterator<Item = (StreamId, CursorTags)> {
+        let all = self.consumers.get(name).into_iter().flat_map(|of| &of.tags);
+        all.map(|(stream, tags)| (*stream, *tags))
+    }
+
+    /// The main cursor of each subscription by prefix: its name, its stream, and the newest other stream of
+    /// that subscription.
+    #[doc(hidden)]
+    pub fn prefix_cursors(&self) -> impl Iterator<Item = (&str, StreamId, Option<StreamId>)> {
+        self.consumers.iter().flat_map(|(name, consumer)| {
+            consumer
+                .prefix_streams
+                .iter()
+                .map(|main| (&**name, *main, consumer.under(*main).next_back()))
+        })
+    }
+
+    /// The stream of the main cursor of a subscription by prefix, if this is its only other cursor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn main_of_last(&self, stream: StreamId, name: &str) -> Option<StreamId> {
+        let (consumer, id) = (self.consumers.get(name)?, self.tags(stream, name).subscription?);
+        let is_last =
+            consumer.prefix_streams.contains(&id.main) && consumer.under(id.main).eq([stream]);
+        is_last.then_some(id.main)
+    }
+
+    /// The streams with a cursor of this name that belongs to no subscription.
+    #[doc(hidden)]
+    pub fn separate_streams_of(&self, name: &str) -> impl Iterator<Item = StreamId> {
+        self.consumers.get(name).into_iter().flat_map(|of| &of.separate).copied()
+    }
+
+    /// The cursors as inherited, by stream: those of one name, or all. For a subscription by prefix, the main
+    /// one stands for the others, except on the streams of `also`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn positions(
+        &self,
+        only: Option<&str>,
+        also: &BTreeSet<StreamId>,
+    ) -> Vec<(StreamId, Retention)> {
+        let mut found = BTreeMap::<StreamId, Retention>::new();
+        for name in self.consumers().filter(|name| only.is_none_or(|only| only == *name)) {
+            for (stream, tags) in self.streams_of(name) {
+                if tags.subscription.is_none_or(|id| !id.has_prefix || id.main == stream)
+                    || also.contains(&stream)
+                {
+                    let cursor =
+                        self.inherited_cursor(stream, name).map(|cursor| (name.to_owned(), cursor));
+                    found.entry(stream).or_default().cursors.extend(cursor);
+                }
+            }
+        }
+        found.into_iter().collect()
     }
 
     /// Of all streams.
     #[doc(hidden)]
     #[must_use]
     pub fn cursor_count(&self) -> usize {
-        self.by_name.len()
+        self.cursor_count
     }
 
     /// All streams that have an entry.
@@ -215,77 +347,4 @@ impl Ledger {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::after_trim;
-    use super::super::tests::{S, cursor};
-    use super::*;
-
-    #[test]
-    fn a_cursor_is_after_a_trim_while_its_last_record_says_so() {
-        let mut ledger = Ledger::default();
-        let begin = Change::begin_cursor(S, "a", cursor(70)).to_record();
-        assert_eq!(after_trim(begin.clone()).headers, [("millrace.after_trim".into(), "".into())]);
-        for (version, (record, expected)) in (1..).zip([
-            (after_trim(begin.clone()), Some(true)),
-            (Change::cursor(S, "a", cursor(80)).to_record(), Some(false)),
-            (after_trim(begin), Some(true)),
-            (Change::drop_cursor(S, "a").to_record(), None),
-        ]) {
-            ledger.apply_record(Version(version), WallTime(1), &record).unwrap();
-            let found = ledger.streams_of("a").next().map(|of| ledger.is_after_trim(of, "a"));
-            assert_eq!((found, ledger.is_after_trim(S, "b")), (expected, false), "v{version}");
-            assert_eq!(ledger.cursor_count(), usize::from(expected.is_some()));
-        }
-    }
-
-    #[test]
-    fn a_lease_begins_with_the_commit_and_outlives_a_copy_of_the_record() {
-        let mut ledger = Ledger::default();
-        ledger.apply(Version(10), WallTime(5_000_000), Change::cursor(S, "a", cursor(70)));
-        let copy = ledger.oldest(1).pop().unwrap();
-        ledger.apply(Version(20), WallTime(9_000_000), copy);
-        let found = ledger.stream(S).unwrap().cursors["a"];
-        assert_eq!(found.overdue_ms(WallTime(6_000_000)), None);
-        assert_eq!(found.overdue_ms(WallTime(6_500_000)), Some(500));
-        ledger.apply(Version(30), WallTime(1), Change::cursor(S, "a", found));
-        assert_eq!(ledger.renewed_by(S, "a"), Some(Version(10)));
-        ledger.apply(Version(40), found.renewed, Change::cursor(S, "a", cursor(70)));
-        assert_eq!(ledger.renewed_by(S, "a"), Some(Version(40)), "renewed at the same wall time");
-    }
-
-    #[test]
-    fn who_never_tidies_counts_in_bounded_memory() {
-        let mut ledger = Ledger::default();
-        let count = 3 * VERSIONS_COUNTED_MAX as u64;
-        for version in 1..=count {
-            ledger.apply(Version(version), WallTime(1), Change::cursor(S, "a", cursor(version)));
-            assert!(ledger.records.len() <= VERSIONS_COUNTED_MAX);
-        }
-        assert_eq!(ledger.stale_count(), count - 1);
-        ledger.forget_through(Version(count));
-        assert!((1..100).contains(&ledger.record_count), "{} are left", ledger.record_count);
-    }
-
-    #[test]
-    fn what_is_written_again_lets_the_old_records_go() {
-        let mut ledger = Ledger::default();
-        let time = WallTime(1);
-        ledger.apply(Version(10), time, Change::policy(S, Policy { age_ms: 1, bytes: 0 }));
-        for version in 11..20 {
-            ledger.apply(Version(version), time, Change::cursor(S, "a", cursor(version)));
-        }
-        assert_eq!((ledger.entry_count(), ledger.stale_count()), (2, 8));
-        assert_eq!(ledger.settled_through(Version(30)), Version(9));
-        let again = ledger.oldest(1);
-        assert_eq!(again[0].subject, Subject::Policy);
-        ledger.apply(Version(25), time, again[0].clone());
-        assert_eq!(ledger.settled_through(Version(30)), Version(18));
-        ledger.forget_through(Version(18));
-        assert_eq!((ledger.entry_count(), ledger.stale_count()), (2, 0));
-        ledger.apply(Version(26), time, Change::drop_cursor(S, "a"));
-        assert_eq!(ledger.settled_through(Version(30)), Version(24));
-        ledger.apply(Version(27), time, Change::policy(S, Policy::default()));
-        assert_eq!(ledger.settled_through(Version(30)), Version(30));
-        assert_eq!(ledger.iter().count(), 0);
-    }
-}
+mod tests;
