@@ -278,6 +278,20 @@ knobs! {
     min_replicas = 0, 0 => 0;
     /// A disk is slow if its flushes take longer than this, and five times as long as its peers'.
     slow_flush_ms = 20, 2 => 40;
+
+    ["Client"]
+    /// Streams from which a subscription pulls and checkpoints only those with new records.
+    sparse_streams_min = 256, 1 => 32;
+
+    ["Retention"]
+    /// Deleted streams whose names a node keeps in memory. A client that asks about earlier ones reads the
+    /// whole catalog.
+    deleted_streams_max = 16_384, 0 => 8;
+    /// Time without a checkpoint after which a consumer that holds records of that age is reported as
+    /// abandoned; 0 reports none.
+    abandoned_after_ms = 86_400_000, 1000 => 1000;
+    /// Time without a checkpoint after which an abandoned consumer loses its cursors; 0 keeps them.
+    abandoned_expiry_ms = 0, 0 => 0;
 }
 
 impl Knobs {
@@ -305,6 +319,8 @@ impl Knobs {
             client_timeout_ms: 300,
             client_backoff_ms_max: 100,
             catalog_wait_ms: 100,
+            sparse_streams_min: 4,
+            deleted_streams_max: 2,
             mend_retry_ms: 100,
             mend_wait_ms: 100,
             scrub_bytes_per_second: 4 << 20,

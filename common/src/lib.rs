@@ -70,5 +70,7 @@ pub use util::prng::Prng;
 pub mod internal {
     pub use crate::data::catalog::new_stream::{NewStream, skipping_ids, skips_ids};
     pub use crate::data::catalog::replica::CatalogReplica;
+    pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
+    pub use crate::data::retention::tags::{CursorTags, SubscriptionId, is_last_floor, last_floor};
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
 }

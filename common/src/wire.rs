@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 10;
+pub const PROTOCOL: u16 = 11;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 10;
+pub const CLIENT_PROTOCOL: u16 = 11;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -43,6 +43,9 @@ pub const ARCHIVE_PROTOCOL: u16 = 9;
 /// The first version whose nodes serve lookups in the catalog, and whose proxies assign stream ids.
 #[doc(hidden)]
 pub const CATALOG_PROTOCOL: u16 = 10;
+/// The first version whose nodes serve subscriptions by prefix.
+#[doc(hidden)]
+pub const PREFIX_PROTOCOL: u16 = 11;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -72,6 +75,8 @@ const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
 const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
 /// Message types from this number on belong to protocol 10.
 const PROTOCOL_10_FIRST_NUMBER: u16 = 170;
+/// Message types from this number on belong to protocol 11.
+const PROTOCOL_11_FIRST_NUMBER: u16 = 180;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -101,6 +106,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_11_FIRST_NUMBER.. => 11,
         PROTOCOL_10_FIRST_NUMBER.. => 10,
         PROTOCOL_9_FIRST_NUMBER.. => 9,
         PROTOCOL_8_FIRST_NUMBER.. => 8,
@@ -394,12 +400,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 12), (11, 12), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 13), (12, 13), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(10), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(11), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11]
         );
     }
 
@@ -584,6 +590,46 @@ mod tests {
             "000000"
         );
         check_frozen(171, excerpt.into(), frozen);
+    }
+
+    #[test]
+    fn the_bytes_of_changes_are_frozen() {
+        use crate::internal::Selector;
+        use crate::message::{Changes, FindChanges, ReadCatalog};
+        let (request, after, streams) = (RequestId(1), Version(3), vec![StreamId(17)]);
+        let find = FindChanges {
+            request,
+            epoch: Epoch(2),
+            prefix: "a".into(),
+            streams: streams.clone(),
+            after,
+            wait_ms: 4,
+            want: Version(5),
+        };
+        let frozen = concat!(
+            "11000000000000000100000000000000020000000000000061ffffffffffffff",
+            "e0ffffff010000000300000000000000040000000500000000000000"
+        );
+        check_frozen(180, find.into(), frozen);
+        let changes = Changes { request, after, through: Version(9), streams: Some(streams) };
+        let frozen = concat!(
+            "1100000000000000010000000000000003000000000000000900000000000000",
+            "01dfffffff01000000"
+        );
+        check_frozen(181, changes.into(), frozen);
+        let selectors = vec![
+            Selector::DeletedAfter("a".into(), after),
+            Selector::PredecessorsAfter(StreamId(17), after),
+            Selector::Last,
+        ];
+        let read = ReadCatalog { request, at_least: Version(2), selectors };
+        let frozen = concat!(
+            "0861ffffffffffffff0300000000000000",
+            "0911000000000000000300000000000000",
+            "0a00000000000000000000000000000000",
+            "01000000000000000200000000000000bdffffff03000000"
+        );
+        check_frozen(170, read.into(), frozen);
     }
 
     #[test]

@@ -34,10 +34,12 @@ pub(crate) enum LogTimer {
     TrimSync,
     /// Compares the log's size with its disk budget.
     Evict,
+    /// The deadline of a waiting `FindChanges`.
+    Watches,
 }
 
 impl LogTimer {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Spares,
         Self::Pulls,
         Self::Finds,
@@ -52,6 +54,7 @@ impl LogTimer {
         Self::Witness,
         Self::TrimSync,
         Self::Evict,
+        Self::Watches,
     ];
 
     pub(crate) const fn key(self) -> Timer {

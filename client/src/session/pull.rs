@@ -29,16 +29,18 @@
 //! With a filter, log servers list some blocks without their records. The rules above apply to those blocks
 //! too. With a time range they also skip blocks, so offsets only have to ascend.
 
+mod changes;
 mod group;
 pub(super) mod start_check;
 pub(super) mod state;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use common::message::{Message, Pulling};
 use common::{Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
 
+use self::changes::Watch;
 use self::start_check::{Past, StartCheck};
 use self::state::{Asked, Group, PullFrom, Puller, Waiter};
 use super::ids::{CallId, Item, Key, Owner, PullerId};
@@ -70,7 +72,7 @@ impl Session {
             ));
         }
         let (count, max) = (from.streams.len(), cx.knobs.pull_streams_max);
-        if count as u64 > max {
+        if count as u64 > max && !from.is_unlimited {
             return Err(Error::new(
                 Code::LimitExceeded,
                 format!("the pull names {count} streams; pull_streams_max is {max}"),
@@ -85,14 +87,16 @@ impl Session {
 
     pub(super) fn insert_puller(&mut self, cx: &mut Cx<'_>, from: PullFrom) -> PullerId {
         let puller = PullerId(self.key().0);
-        let PullFrom { streams, after, expected, filter, bytes_max, is_raw, ends_at_deletion } =
-            from;
+        let PullFrom {
+            streams, after, expected, filter, bytes_max, is_raw, ends_at_deletion, ..
+        } = from;
         let filter = if is_raw { Filter::default() } else { filter };
         let new = Puller {
             streams,
             filter: Arc::new(filter),
             bytes_max,
             is_raw,
+            watch: from.prefix.map(|prefix| Box::new(Watch::new(prefix))),
             position: after,
             expected,
             is_from_start: after == Version::ZERO,
@@ -180,7 +184,12 @@ impl Session {
             self.fail_puller(cx, puller, Error::new(Code::UnknownStream, detail));
             return true;
         }
-        if found.groups.is_empty() && (found.waiter.is_none() || !self.gather_groups(puller)) {
+        if found.watch.is_some() && !self.cluster.serves_prefixes() {
+            let error = Error::new(Code::Unsupported, "a node's release does not match prefixes");
+            self.fail_puller(cx, puller, error);
+            return true;
+        }
+        if found.groups.is_empty() && (found.waiter.is_none() || !self.gather_groups(cx, puller)) {
             return self.pullers[&puller].waiter.is_none();
         }
         match self.check_start(cx, puller) {
@@ -193,8 +202,11 @@ impl Session {
     }
 
     /// Groups the streams greedily onto few connected log servers. Returns `false` if a stream has none.
-    fn gather_groups(&mut self, puller: PullerId) -> bool {
+    fn gather_groups(&mut self, cx: &Cx<'_>, puller: PullerId) -> bool {
         let found = self.pullers.get_mut(&puller).expect("the caller has looked it up");
+        if found.watch.is_some() {
+            return self.gather_watch_groups(puller);
+        }
         let sound = |stream: &StreamId| {
             let without = |all: Vec<Endpoint>, some: &BTreeSet<Endpoint>| {
                 let left = all.iter().copied().filter(|holder| !some.contains(holder));
@@ -222,16 +234,10 @@ impl Session {
                 left.into_iter().partition(|(_, holders)| holders.contains(&source));
             assert!(!here.is_empty(), "{source:?} covers {most} streams");
             left = rest;
-            groups.push(Group {
-                source,
-                streams: here.into_iter().map(|(stream, _)| stream).collect(),
-                through: found.position,
-                fetched: VecDeque::new(),
-                fetched_bytes: 0,
-                request: None,
-                next: None,
-                asked_want: Version::ZERO,
-            });
+            for some in here.chunks(cx.knobs.pull_streams_max as usize) {
+                let streams = some.iter().map(|(stream, _)| *stream).collect();
+                groups.push(Group::new(source, streams, found.position));
+            }
         }
         found.groups = groups;
         true
@@ -260,7 +266,10 @@ impl Session {
         let cut: Vec<PullerId> = self
             .pullers
             .iter()
-            .filter(|(_, puller)| !puller.groups.iter().all(|group| is_good(&group.source)))
+            .filter(|(_, puller)| {
+                puller.watch.as_ref().is_some_and(|watch| watch.epoch != self.cluster.epoch())
+                    || !puller.groups.iter().all(|group| is_good(&group.source))
+            })
             .map(|(puller, _)| *puller)
             .collect();
         cut.into_iter().for_each(|puller| self.dissolve_groups(cx, puller));
@@ -271,6 +280,9 @@ impl Session {
         let (position, wanted) = (found.position, found.waiter.is_some());
         let (want, timeouts) = (found.want.max(found.newest_fetched()), found.timeouts);
         let (mut asks, mut late) = (Vec::new(), Vec::new());
+        // The further groups of an unlimited pull take no further memory.
+        let shares = (found.streams.len() as u64).div_ceil(cx.knobs.pull_streams_max);
+        let room_bytes = cx.knobs.pull_bytes_max.div_ceil(shares.max(1));
         for (place, group) in found.groups.iter_mut().enumerate() {
             // Raise a waiting request's `want`, since a watermark is now enough. A request that still waits
             // for an earlier `want` is left alone, or `want` would keep moving ahead of a lagging server.
@@ -283,17 +295,20 @@ impl Session {
                 Some(_) => wanted && is_drained && group.request.is_none(),
                 None => wanted || is_drained,
             };
-            let has_room = group.fetched_bytes < cx.knobs.pull_bytes_max;
+            let has_room = group.fetched_bytes < room_bytes;
             if let Some(after) = group.unasked().filter(|_| is_due && has_room) {
                 group.asked_want = want;
-                let ask = Ask::Pull {
-                    at: group.source,
-                    streams: group.streams.clone(),
-                    after,
-                    bytes_max: found.bytes_max.unwrap_or(cx.knobs.pull_bytes_max),
-                    wait_ms: cx.knobs.pull_wait_ms_max,
-                    want,
-                    filter: found.filter.clone(),
+                let ask = match &found.watch {
+                    Some(watch) => watch.ask(cx, group.source, &found.streams, (after, want)),
+                    None => Ask::Pull {
+                        at: group.source,
+                        streams: group.streams.clone(),
+                        after,
+                        bytes_max: found.bytes_max.unwrap_or(room_bytes),
+                        wait_ms: cx.knobs.pull_wait_ms_max,
+                        want,
+                        filter: found.filter.clone(),
+                    },
                 };
                 asks.push((place, ask));
             }
@@ -339,27 +354,30 @@ impl Session {
         reply: Reply,
     ) {
         let Some(found) = self.end_request(cx, puller, group, key, &reply) else { return };
-        let group = &mut found.groups[group as usize];
-        let (source, is_late) = (group.source, matches!(reply, Reply::Late));
-        let error = match reply {
+        let (source, is_late) = (found.groups[group as usize].source, matches!(reply, Reply::Late));
+        let taken = match reply {
             Reply::Message(Message::Pulled(pulled)) => {
-                match group.take(&pulled, &found.filter, found.is_raw) {
-                    Ok(true) => {
-                        self.ready.insert(Item::Puller(puller));
-                        return;
-                    }
-                    // The server made no progress and may not have waited. Back off to avoid a busy loop.
-                    Ok(false) => return self.rest_puller(cx, puller),
-                    Err(error) => error,
-                }
+                found.groups[group as usize].take(&pulled, &found.filter, found.is_raw)
             }
-            Reply::Refused(refusal) if is_final(&refusal) => refusal.into(),
+            Reply::Message(Message::Changes(changes)) => {
+                found.take_changes(group as usize, changes)
+            }
+            Reply::Refused(refusal) if is_final(&refusal) => Err(refusal.into()),
             Reply::Refused(_) | Reply::Lost | Reply::Late => {
                 found.busy.insert(source);
                 found.timeouts = found.timeouts.saturating_add(u32::from(is_late));
                 return self.scatter_for_a_while(cx, puller);
             }
-            other @ Reply::Message(_) => unexpected(other),
+            other @ Reply::Message(_) => Err(unexpected(other)),
+        };
+        let error = match taken {
+            Ok(true) => {
+                self.ready.insert(Item::Puller(puller));
+                return;
+            }
+            // The server made no progress and may not have waited. Back off to avoid a busy loop.
+            Ok(false) => return self.rest_puller(cx, puller),
+            Err(error) => error,
         };
         let is_damage = matches!(error, Error::Corrupt(_));
         if is_damage {

@@ -177,6 +177,7 @@ bugs! {
     EvictedUnshared "E09" "A log server evicts to an archive that another node cannot read." ["I24"],
     EvictedUnverified "E10" "A log server evicts blocks whose object is lost or damaged." ["I23"],
     LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["workload"],
+    ChangesUntracked "C02" "A log server reports no changes from before it began to track them." ["I26"],
 }
 
 /// The set of active injected bugs.

@@ -323,6 +323,8 @@ marks! {
     ArchiveReadMerged "logserver.archive_read_merged" Rare,
     /// A node served a lookup from its replica of the catalog.
     CatalogLookup "node.catalog_lookup" Common,
+    /// A restarted node continued its catalog from a snapshot.
+    CatalogSnapshotUsed "node.catalog_snapshot_used" Common,
     /// A restart took a block of idempotency ids from a segment's copy.
     IdsFromCopy "logserver.ids_from_copy" Common,
 }

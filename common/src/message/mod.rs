@@ -21,6 +21,7 @@
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! client  --ReadRows--> node                  --Rows--> client
 //! client  --ReadCatalog--> node               --CatalogExcerpt--> client
+//! client  --FindChanges--> log server         --Changes--> client
 //! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
@@ -35,6 +36,7 @@
 mod append_batch;
 mod balance;
 pub(crate) mod catalog;
+mod changes;
 mod client;
 mod configure;
 mod copy;
@@ -52,6 +54,8 @@ pub use append_batch::AppendBatch;
 pub use balance::{Cut, CutSide, FindCut, FindLoad, Load};
 #[doc(hidden)]
 pub use catalog::{CatalogExcerpt, ReadCatalog};
+#[doc(hidden)]
+pub use changes::{Changes, FindChanges};
 pub use client::{
     ChangeMember, ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Describe,
     Described, FindCluster, FindId, FoundId, FoundSection, IdFound, Join, Joined, LaneOrder,
@@ -242,6 +246,8 @@ messages! {
     160 CopiedWithEvictions Pull boxed,
     170 ReadCatalog Pull boxed,
     171 CatalogExcerpt Pull boxed,
+    180 FindChanges Pull boxed,
+    181 Changes Pull,
 }
 
 impl Message {
@@ -262,6 +268,7 @@ impl Message {
             Self::Joined(reply) => reply.request,
             Self::Rows(reply) => reply.request,
             Self::CatalogExcerpt(reply) => reply.request,
+            Self::Changes(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

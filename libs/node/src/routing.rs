@@ -55,6 +55,10 @@ impl Node {
                 {
                     self.log_server.set_id_scope(from.peer(), *scope);
                 }
+                if let (Message::FindChanges(_), Some(catalog)) = (&message, self.catalog.catalog())
+                {
+                    self.log_server.observe_catalog(catalog);
+                }
                 self.copied_bytes += match &message {
                     Message::Copied(copied) => copied.payload.len() as u64,
                     Message::CopiedWithEvictions(of) => of.copied.payload.len() as u64,
@@ -297,6 +301,7 @@ const fn is_for_clients(message: &Message) -> bool {
             | Message::AppendBatch(_)
             | Message::ReadVersionRequest(_)
             | Message::Pull(_)
+            | Message::FindChanges(_)
             | Message::Trim(_)
             | Message::Describe(_)
             | Message::FindId(_)
@@ -319,6 +324,7 @@ pub const fn request_of(message: &Message) -> RequestId {
         Message::AppendBatch(batch) => batch.request.request,
         Message::ReadVersionRequest(request) => request.request,
         Message::Pull(request) => request.request,
+        Message::FindChanges(request) => request.request,
         Message::Trim(request) => request.request,
         Message::Describe(request) => request.request,
         Message::FindId(request) => request.request,

@@ -11,6 +11,7 @@
 //! log server  FetchBlock               repair::block      repairs a corrupt block from another replica
 //! log server  Described                repair::trim_sync  adopts other replicas' trims after a restart
 //! client      Pull                     pull               whole versions through the served limit, filtered
+//! client      FindChanges              changes            the streams under a prefix that have new records
 //! client      Trim, Describe, Locate   trim               trims, stream states and positions
 //! client      FindId                   ids                a transaction's outcome, by idempotency id
 //! disk        blocks of ids            ids::reload        reloads the ids after a restart
@@ -42,6 +43,7 @@
 //! limit takes the minimum anyway.
 
 mod archive;
+mod changes;
 mod epoch;
 mod ids;
 mod lookup;
@@ -67,6 +69,7 @@ use common::{Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId,
 use crate::log::{Log, LogEvent};
 use crate::timer::LogTimer;
 use archive::Archive;
+use changes::Watches;
 use epoch::Epochs;
 use ids::Ids;
 use lookup::IndexLookups;
@@ -94,6 +97,7 @@ pub struct LogServer {
     scrub: Scrub,
     lookups: IndexLookups,
     pulls: Pulls,
+    watches: Watches,
     trims: Trims,
     ids: Ids,
     archive: Archive,
@@ -115,6 +119,7 @@ impl LogServer {
             scrub: Scrub::default(),
             lookups: IndexLookups::default(),
             pulls: Pulls::default(),
+            watches: Watches::default(),
             trims: Trims::default(),
             ids: Ids::default(),
             archive: Archive::default(),
@@ -155,6 +160,7 @@ impl LogServer {
             Event::Register(_) => {}
             Event::PeerDown(peer) => {
                 self.pulls.forget(peer);
+                self.watches.forget(peer);
                 self.lookups.forget(peer);
                 self.ids.forget_asker(peer);
                 self.repairs.forget(peer);
@@ -181,7 +187,11 @@ impl LogServer {
             LogTimer::Repairs => self.handle_repairs_timer(cx),
             LogTimer::Scrub => self.scrub.handle_timer(cx, &mut self.log, &mut self.lookups),
             LogTimer::Throttle => self.handle_pace_timer(cx),
-            LogTimer::News => self.handle_news_timer(cx),
+            LogTimer::News => {
+                self.serve_watches(cx, ..);
+                self.handle_news_timer(cx);
+            }
+            LogTimer::Watches => self.serve_watches(cx, ..),
             LogTimer::Ahead => self.handle_ahead_timer(cx),
             LogTimer::Reload => self.handle_reload_timer(cx),
             LogTimer::Evict => self.handle_evict_timer(cx),
@@ -292,6 +302,7 @@ impl LogServer {
             Message::Serve(serve) => self.handle_serve(cx, &serve),
             Message::Described(described) => self.handle_described(cx, from, &described),
             Message::Pull(pull) => self.handle_pull(cx, from, pull),
+            Message::FindChanges(find) => self.handle_find_changes(cx, from, *find),
             Message::Trim(trim) => self.handle_trim(cx, from, epoch, trim),
             Message::Describe(describe) => self.handle_describe(cx, from, describe),
             Message::Locate(locate) => self.handle_locate(cx, from, locate),
@@ -405,6 +416,7 @@ impl LogServer {
 const fn request_of(message: &Message) -> Option<RequestId> {
     match message {
         Message::Pull(pull) => Some(pull.request),
+        Message::FindChanges(find) => Some(find.request),
         Message::Trim(trim) => Some(trim.request),
         Message::Describe(describe) => Some(describe.request),
         Message::Locate(locate) => Some(locate.request),

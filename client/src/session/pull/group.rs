@@ -1,15 +1,29 @@
 //! The requests of one group of a puller's streams, and the validation of their responses.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use common::message::Pulled as PulledMessage;
-use common::{Code, Filter, Version};
+use common::{Code, Endpoint, Filter, StreamId, Version};
 
 use super::state::Group;
 use crate::session::ids::Key;
 use crate::{Batch, Block, Error};
 
 impl Group {
+    pub(super) const fn new(source: Endpoint, streams: Vec<StreamId>, through: Version) -> Self {
+        Self {
+            source,
+            streams,
+            through,
+            fetched: VecDeque::new(),
+            fetched_bytes: 0,
+            request: None,
+            next: None,
+            asked_want: Version::ZERO,
+        }
+    }
+
     pub(super) fn take_requests(&mut self) -> impl Iterator<Item = Key> + use<> {
         let asked = [self.request.take(), self.next.take()];
         asked.into_iter().flatten().map(|asked| asked.key)

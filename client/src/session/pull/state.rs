@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use common::{Backoff, Code, Endpoint, Filter, Offset, StreamId, Version};
 
+use super::changes::Watch;
 use super::start_check::{Past, StartCheck};
 use crate::session::ids::{CallId, Key};
 use crate::session::results::Pulled;
@@ -20,6 +21,8 @@ pub struct PullFrom {
     pub(super) bytes_max: Option<u64>,
     pub(super) is_raw: bool,
     pub(super) ends_at_deletion: bool,
+    pub(super) is_unlimited: bool,
+    pub(super) prefix: Option<String>,
 }
 
 impl PullFrom {
@@ -72,6 +75,24 @@ impl PullFrom {
         self.ends_at_deletion = true;
         self
     }
+
+    /// Allows more streams than one request can name.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn unlimited(mut self) -> Self {
+        self.is_unlimited = true;
+        self
+    }
+
+    /// Delivers an empty batch when these streams or those under `prefix` have records; see
+    /// [`Reader::changes`](crate::handle::Reader::changes). Fails with [`Code::Unsupported`] while a node
+    /// has an earlier release.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(mut self, prefix: String) -> Self {
+        self.prefix = Some(prefix);
+        self
+    }
 }
 
 /// The recipient of the next delivery.
@@ -115,7 +136,8 @@ pub(in crate::session) struct Puller {
     /// See [`PullFrom::bytes_max`].
     pub(super) bytes_max: Option<u64>,
     pub(super) is_raw: bool,
-    pub(super) position: Version,
+    pub(super) watch: Option<Box<Watch>>,
+    pub(in crate::session) position: Version,
     /// The consumer reads at this version, so a watermark that reaches it is enough for a delivery.
     pub(in crate::session) want: Version,
     /// The next offset of each stream, once one is known.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cli_support::escape;
-use common::catalog::{Entry, Kind};
+use common::catalog::{Entry, Kind, PREFIX_STREAMS};
 use common::internal::NewStream;
 use common::message::{CommitRequest, Pulled};
 use common::record::{Record, records};
@@ -49,6 +49,8 @@ struct Judge<'a> {
     /// The streams that the transaction creates. It commits only if their ids are unused.
     created: BTreeMap<StreamId, (String, Kind)>,
     missing: BTreeSet<StreamId>,
+    /// The previous change, if it has dropped a cursor.
+    dropped: Option<(StreamId, Subject)>,
 }
 
 pub(crate) fn check_message(grants: &Grants, names: &Names, message: &Message) -> Verdict {
@@ -68,7 +70,13 @@ impl<'a> Judge<'a> {
         names: &'a Names,
         check: impl FnOnce(&mut Self) -> Checked,
     ) -> Verdict {
-        let mut judge = Self { grants, names, created: BTreeMap::new(), missing: BTreeSet::new() };
+        let mut judge = Self {
+            grants,
+            names,
+            created: BTreeMap::new(),
+            missing: BTreeSet::new(),
+            dropped: None,
+        };
         match check(&mut judge) {
             Err(verdict) => verdict,
             Ok(()) if judge.missing.is_empty() => Verdict::Allowed,
@@ -97,6 +105,11 @@ impl<'a> Judge<'a> {
                 pull.filter.check()?;
                 pull.streams.iter().try_for_each(|id| self.stream(Read, *id))
             }
+            Message::FindChanges(find) => {
+                let denied = || Denied::named("read", "all streams with the prefix", &find.prefix);
+                require(grants.reads_prefix(&find.prefix), denied)?;
+                find.streams.iter().try_for_each(|id| self.stream(Read, *id))
+            }
             Message::Describe(describe) => {
                 describe.streams.iter().try_for_each(|id| self.stream(Describe, *id))
             }
@@ -115,6 +128,10 @@ impl<'a> Judge<'a> {
 
     fn commit(&mut self, request: &CommitRequest) -> Checked {
         match NewStream::from_request(request) {
+            Some(NewStream { name, kind: Kind::Internal })
+                if name
+                    .strip_prefix(PREFIX_STREAMS)
+                    .is_some_and(|of| self.grants.reads_prefix(of)) => {}
             Some(new) => self.named(Admin, &new.name, 0)?,
             None => self.sections(request)?,
         }
@@ -176,7 +193,18 @@ impl<'a> Judge<'a> {
     }
 
     fn change(&mut self, change: &Change) -> Checked {
+        let dropped = change.value.is_none().then(|| (change.stream, change.subject.clone()));
+        let previous = core::mem::replace(&mut self.dropped, dropped);
         match &change.subject {
+            // Whoever may drop the last cursor under a prefix ends the subscription.
+            Subject::Cursor(_)
+                if change.value.is_none()
+                    && previous.is_some_and(|(stream, subject)| {
+                        subject == change.subject && self.is_under(stream, change.stream)
+                    }) =>
+            {
+                Ok(())
+            }
             Subject::Cursor(name) if self.grants.uses_cursor(name) => {
                 self.stream(Read, change.stream)
             }
@@ -187,6 +215,18 @@ impl<'a> Judge<'a> {
                 })
             }
             Subject::Floor | Subject::Policy => self.stream(Admin, change.stream),
+        }
+    }
+
+    /// Whether `main` stands for a prefix of the stream's name. Provisionally true while a name is missing.
+    fn is_under(&mut self, stream: StreamId, main: StreamId) -> bool {
+        let name = |id| self.names.streams.get(&id).map(|(name, _)| name);
+        match (name(stream), name(main)) {
+            (Some(name), Some(main)) => {
+                main.strip_prefix(PREFIX_STREAMS).is_some_and(|of| name.starts_with(of))
+            }
+            (_, None) => self.miss(main).is_ok(),
+            (None, _) => self.missing.contains(&stream),
         }
     }
 
@@ -239,6 +279,13 @@ impl<'a> Judge<'a> {
         let Some((name, kind)) = created.as_ref().or_else(|| names.streams.get(&stream)) else {
             return self.miss(stream);
         };
+        if let Some(prefix) = name.strip_prefix(PREFIX_STREAMS)
+            && only_looks
+            && *kind == Kind::Internal
+            && grants.reads_prefix(prefix)
+        {
+            return Ok(());
+        }
         self.named(operation, name, depth)?;
         if operation == Write && *kind == Kind::Internal {
             return self.named(Admin, name, depth);

@@ -191,6 +191,14 @@ impl Pulls {
         }
     }
 
+    /// The versions through `limit` whose pulls have not been woken yet, with their streams.
+    pub(super) fn newly_visible(
+        &self,
+        limit: Version,
+    ) -> impl Iterator<Item = &(Version, Vec<StreamId>)> {
+        self.expected.iter().take_while(move |(version, _)| *version <= limit)
+    }
+
     /// Records the log's last version when it is opened.
     pub(super) const fn begin_life(&mut self, last: Version) {
         self.unexpected = last;

@@ -1,6 +1,7 @@
 //! Tests of the log server on an in-memory disk.
 
 mod catch_up;
+mod changes;
 mod crash;
 mod damage;
 mod epoch;

@@ -5,7 +5,7 @@ use common::catalog::{StreamDefinition, priority_name, snapshot_name};
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
 use common::transport::Lane;
 use common::{Code, KeyRange, Message, Ranges, RequestId, Role, StreamId, wire};
-use millrace_client::{Database, Limits, Start};
+use millrace_client::{Database, Limits, Start, SubscribeOptions};
 use tests::{Node, Peer, SMALL_FILES, run, wait_until};
 
 use super::native_cells::{commit, pull};
@@ -19,6 +19,10 @@ admin = ["shop.*"]
 read = ["shop.*"]
 write = ["shop.*"]
 cursors = ["billing"]
+
+[principals.narrow]
+read = ["shop.0"]
+cursors = ["narrow"]
 
 [principals.importer]
 write = ["shop.history"]
@@ -62,6 +66,40 @@ fn priority_requests_and_snapshots_need_only_the_grants_of_their_table() {
         assert!(billing.next_batch().await.unwrap().may_be_partial);
         owner.delete(owned.stream()).await.unwrap();
         assert!(pull("app").stderr.contains("unknown_stream"));
+    });
+}
+
+#[test]
+fn a_subscription_by_prefix_needs_only_to_read_its_streams() {
+    let rig = Rig::start(Login::Certificate, POLICY, &[]);
+    run(async {
+        let open = async |name| {
+            let client = rig.client(name).await;
+            Database::on_client(client, Limits::default()).await.unwrap()
+        };
+        let (owner, app, narrow) = (open("owner").await, open("app").await, open("narrow").await);
+        let names = Vec::from_iter((0..300).map(|number| format!("shop.{number}")));
+        let streams =
+            futures_util::future::try_join_all(names.iter().map(|name| owner.stream(name))).await;
+        let version = owner.append(&streams.unwrap()[0], "paid").await.unwrap().version;
+        for (db, consumer, prefix) in [(&app, "billing", "shop."), (&narrow, "narrow", "shop.0")] {
+            let options = SubscribeOptions::new().prefix(prefix);
+            let mut subscription = db.subscribe_with(consumer, &[], options).await.unwrap();
+            assert_eq!(subscription.next_batch().await.unwrap().version, version);
+            subscription.checkpoint(version).await.unwrap();
+        }
+        let client = rig.client("app").await;
+        assert_eq!(client.find_stream("__prefix/shop.0").await.unwrap(), None);
+        let main = client.find_stream("__prefix/shop.").await.unwrap().unwrap();
+        let (start, expiry) = (client::CursorStart::Oldest, common::retention::Expiry::Hold);
+        let cursor =
+            client::NewCursor { stream: main, name: "narrow".into(), start, lease_ms: 0, expiry };
+        let denied = rig.client("narrow").await.create_cursor(cursor).await;
+        assert_eq!(denied.unwrap_err().code(), Code::PermissionDenied);
+        let changes = client::PullFrom::after(vec![StreamId::CATALOG], common::Version(1))
+            .changes("s".into());
+        let denied = client.handle().reader(changes).await.unwrap().next(version).await;
+        assert_eq!(denied.unwrap_err().code(), Code::PermissionDenied);
     });
 }
 
