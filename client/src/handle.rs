@@ -195,6 +195,12 @@ impl SessionHandle {
         self.with(|session, _| read(session.known_catalog())).await
     }
 
+    /// Whether every connected node serves subscriptions by prefix.
+    #[doc(hidden)]
+    pub async fn serves_prefixes(&self) -> Result<bool, Error> {
+        self.with(|session, _| session.serves_prefixes()).await
+    }
+
     /// Tells this cluster's log from those of others: the commit time of the catalog's first record, which a
     /// restore keeps. `None` until a stream is created.
     #[doc(hidden)]
@@ -224,7 +230,7 @@ impl SessionHandle {
         if after == Version::ZERO {
             return Ok(());
         }
-        let selectors = streams.iter().copied().map(Selector::Predecessors).collect();
+        let selectors = streams.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
         let catalog = self.look_up(selectors).await?;
         let former = BTreeSet::from_iter(streams.iter().flat_map(|id| catalog.predecessors(*id)));
         // Newest first: an older stream of a name has only older records.
@@ -328,7 +334,7 @@ impl SessionHandle {
 
     /// One stream's cursors, policy and trim floor.
     pub async fn retention(&self, stream: StreamId) -> Result<Retention, Error> {
-        let read = move |ledger: &Ledger| ledger.stream(stream).cloned().unwrap_or_default();
+        let read = move |ledger: &Ledger| ledger.inherited(stream);
         Ok(self.ledger(read).await?.1)
     }
 
@@ -438,6 +444,14 @@ impl Reader {
                 return Ok(pulled);
             }
         }
+    }
+
+    /// For a reader of [`PullFrom::changes`]: the streams that may have records between `after` and its
+    /// position, or `None` if any may. `after` must not decrease.
+    #[doc(hidden)]
+    pub async fn changes(&self, after: Version) -> Result<Option<Vec<StreamId>>, Error> {
+        let puller = self.puller;
+        self.handle.with(move |session, _| session.changes(puller, after)).await
     }
 
     /// Waits for one pull, which may bring only a watermark. Returns `None` if the shell has stopped.

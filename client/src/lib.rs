@@ -38,6 +38,7 @@ pub mod discovery;
 mod error;
 pub mod handle;
 mod interactive;
+mod last_cursors;
 mod merged_pull;
 mod released;
 pub mod row;
@@ -45,6 +46,7 @@ pub mod session;
 mod slice;
 pub mod snapshot;
 mod transaction;
+mod unseen;
 mod view;
 mod view_key;
 
@@ -70,5 +72,7 @@ pub use view::{View, ViewLoader};
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::last_cursors::last_cursors_catalog;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
+    pub use crate::unseen::unseen_streams;
 }

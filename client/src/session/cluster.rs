@@ -13,7 +13,9 @@
 use std::collections::BTreeMap;
 
 use common::message::ClusterView;
-use common::wire::{APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL};
+use common::wire::{
+    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, PREFIX_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
+};
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
     StreamId, placement,
@@ -248,6 +250,19 @@ impl Cluster {
     /// Whether every connected node serves lookups and assigns stream ids.
     pub(super) fn assigns_ids(&self) -> bool {
         self.links.values().all(|link| link.protocol >= CATALOG_PROTOCOL)
+    }
+
+    /// Whether every connected node serves subscriptions by prefix.
+    pub(super) fn serves_prefixes(&self) -> bool {
+        self.links.values().all(|link| link.protocol >= PREFIX_PROTOCOL)
+    }
+
+    /// The connected log servers, and how many of them are sure to hold every stream together.
+    pub(super) fn log_servers(&self) -> Option<(Vec<Endpoint>, usize)> {
+        let view = self.view.as_ref()?;
+        let replicas_min = usize::from(view.replication).saturating_sub(view.absent.len()).max(1);
+        let needed = (view.log_servers.len() + 1).saturating_sub(replicas_min).max(1);
+        Some((view.log_servers.iter().copied().filter(|at| self.reaches(*at)).collect(), needed))
     }
 
     /// The epoch's first proxy that is connected.

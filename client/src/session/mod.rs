@@ -19,6 +19,7 @@
 //! | `CommitRequest`, `ReadVersionRequest` | the proxy in use | `CommitReply`, `ReadVersionReply` |
 //! | `Pull`, `Trim`, `Describe` | log servers that hold the stream | `Pulled`, `Trimmed`, `Described` |
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
+//! | `FindChanges` | log servers that together hold every stream | `Changes` |
 //! | `ReadRows` | the node of one of the first two | `Rows` |
 //! | `ReadCatalog` | each connected node, from that of a proxy on | `CatalogExcerpt` |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
@@ -27,6 +28,8 @@
 //! The session maintains these rules:
 //!
 //! - I4: a read version is requested after the call was made, and so is every retry.
+//! - Its read versions of one epoch never decrease, although a proxy's may. So a lookup or a read of the
+//!   ledger includes every version that the session has returned before.
 //! - Congestion: fewer commits are outstanding while the proxy is overloaded (module `window`).
 //! - I15: a commit request is settled once, and `answered_below` is the lowest number still outstanding.
 //! - I16: a commit with an unknown outcome is fenced before its transaction is resent (module `commit`).
@@ -143,6 +146,7 @@ impl Session {
             serves_since: (WallTime(0), Time::ZERO),
             newest: None,
             seen: Version::ZERO,
+            last_read: (Epoch::ZERO, Version::ZERO),
             floor: None,
             shared_reads: SharedReads::default(),
             ready: BTreeSet::new(),
@@ -441,6 +445,13 @@ impl Session {
                 self.handle_commit_refused(cx, from, request, refusal);
             }
             Message::ClusterView(view) => self.handle_view(cx, *view),
+            Message::ReadVersionReply(mut reply) => {
+                self.last_read = self.last_read.max((epoch, reply.version));
+                if self.last_read.0 == epoch {
+                    reply.version = self.last_read.1;
+                }
+                self.handle_answer(cx, reply.request, reply.into());
+            }
             Message::Pulling(pulling) => self.handle_pulling(cx, pulling),
             other => {
                 if let Some(number) = other.answers() {

@@ -15,6 +15,7 @@ pub(super) mod state;
 
 use core::time::Duration;
 
+use common::internal::Selector;
 use common::message::Message;
 use common::{
     Backoff, Code, Cx, Endpoint, Epoch, Refusal, RequestId, Role, StreamId, Time, Version,
@@ -72,15 +73,17 @@ impl Session {
     /// that it keeps its place at the log server.
     pub(super) fn raise_want(&mut self, key: Key, version: Version) {
         let request = self.requests.get_mut(&key).expect("it waits for an answer");
-        let Ask::Pull { want, bytes_max, .. } = &mut request.ask else {
-            panic!("{request:?} wants nothing")
+        let (want, bytes_max) = match &mut request.ask {
+            Ask::Pull { want, bytes_max, .. } => (want, Some(bytes_max)),
+            Ask::Changes { find, .. } => (&mut find.want, None),
+            other => panic!("{other:?} wants nothing"),
         };
         if *want >= version {
             return;
         }
         *want = version;
         // If the server has records, its response is already on the way, and this request gets them again.
-        if request.target.take().is_some() {
+        if let (Some(_), Some(bytes_max)) = (request.target.take(), bytes_max) {
             *bytes_max = REPEATED_PULL_BYTES_MAX.min(*bytes_max);
         }
         self.ready.insert(Item::Request(key));
@@ -115,8 +118,11 @@ impl Session {
         let Some(Request { mut ask, number, target, .. }) = self.forget_request(key) else {
             return;
         };
-        let Ask::Pull { streams, bytes_max, .. } = &mut ask else { panic!("{ask:?} is no pull") };
-        (*streams, *bytes_max) = (Vec::new(), 0);
+        match &mut ask {
+            Ask::Pull { streams, bytes_max, .. } => (*streams, *bytes_max) = (Vec::new(), 0),
+            Ask::Changes { find, .. } => find.wait_ms = 0,
+            other => panic!("{other:?} is no pull"),
+        }
         if let Some(target) = target.filter(|target| self.cluster.reaches(*target)) {
             cx.send(target, Epoch::ZERO, ask.message(number));
         }
@@ -145,8 +151,11 @@ impl Session {
                 }
                 servers.get(request.rotation % servers.len().max(1)).copied()
             }
-            Ask::Catalog(_) => {
-                let Some(servers) = self.cluster.catalog_servers() else {
+            Ask::Catalog(read) => {
+                let is_new = read.selectors.iter().any(Selector::is_of_protocol_11);
+                let servers = self.cluster.catalog_servers();
+                let Some(servers) = servers.filter(|_| !is_new || self.cluster.serves_prefixes())
+                else {
                     let refusal =
                         Refusal::new(Code::Unsupported, "a node's release serves no lookups");
                     self.deliver(cx, key, Reply::Refused(refusal));

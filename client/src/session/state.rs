@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use common::{DequeMap, Endpoint, RequestId, Time, Version, WallTime};
+use common::{DequeMap, Endpoint, Epoch, RequestId, Time, Version, WallTime};
 
 use super::alarms::Alarms;
 use super::call_start::CallStart;
@@ -53,6 +53,8 @@ pub struct Session {
     pub(super) newest: Option<(Version, Time)>,
     /// The highest version ever known to be durable everywhere, in any epoch.
     pub(super) seen: Version,
+    /// The highest read version, with its epoch.
+    pub(super) last_read: (Epoch, Version),
     /// The outstanding read version request for commits that need one for their ids.
     pub(super) floor: Option<Key>,
     pub(super) shared_reads: SharedReads,

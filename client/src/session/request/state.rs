@@ -7,8 +7,8 @@ use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
-    ChangeMember, Configure, Describe, FindCluster, FindId, Join, Locate, Message, Place, Pull,
-    ReadCatalog, ReadRows, ReadVersionRequest, Status, Trim,
+    ChangeMember, Configure, Describe, FindChanges, FindCluster, FindId, Join, Locate, Message,
+    Place, Pull, ReadCatalog, ReadRows, ReadVersionRequest, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -68,6 +68,10 @@ pub(in crate::session) enum Ask {
         want: Version,
         filter: Arc<Filter>,
     },
+    Changes {
+        at: Endpoint,
+        find: Box<FindChanges>,
+    },
 }
 
 impl Ask {
@@ -76,6 +80,7 @@ impl Ask {
             Self::Trim { at, .. }
             | Self::Describe { at, .. }
             | Self::Locate { at, .. }
+            | Self::Changes { at, .. }
             | Self::Pull { at, .. } => Some(*at),
             _ => None,
         }
@@ -85,6 +90,7 @@ impl Ask {
     const fn wait_ms(&self) -> u64 {
         match self {
             Self::Pull { wait_ms, .. } => *wait_ms,
+            Self::Changes { find, .. } => find.wait_ms as u64,
             Self::Rows(..) => ROWS_WAIT_MS,
             _ => 0,
         }
@@ -102,6 +108,7 @@ impl Ask {
                 Message::ReadRows(read)
             }
             Self::Catalog(read) => ReadCatalog { request, ..(**read).clone() }.into(),
+            Self::Changes { find, .. } => FindChanges { request, ..(**find).clone() }.into(),
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
             Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
             Self::ChangeMember { node, change } => {

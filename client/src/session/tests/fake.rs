@@ -85,6 +85,8 @@ pub(super) struct Fake {
     pub(super) overtaking: u64,
     /// The log servers have forgotten the ids of these versions.
     pub(super) forgotten_through: Version,
+    /// Subtracted from read versions.
+    pub(super) read_lag: u64,
     /// Messages of this name take so much longer than all others.
     pub(super) late_by: Duration,
     pub(super) late_name: &'static str,
@@ -146,6 +148,7 @@ impl Fake {
             doubling: 0,
             overtaking: 0,
             forgotten_through: Version(0),
+            read_lag: 0,
             late_by: Duration::ZERO,
             late_name: "CommitReply",
             late: VecDeque::new(),
@@ -425,7 +428,7 @@ impl Fake {
             Message::CommitRequest(request) => self.take_commit(from, to, *request),
             Message::ReadVersionRequest(request) => {
                 if self.withheld.is_none() {
-                    let version = self.known_committed();
+                    let version = self.known_committed().minus_saturating(self.read_lag);
                     self.reply(to, from, ReadVersionReply { request: request.request, version });
                 }
             }

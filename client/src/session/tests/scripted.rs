@@ -656,6 +656,15 @@ fn streams_are_created_once_and_found() {
 }
 
 #[test]
+fn read_versions_do_not_go_back_with_the_proxys() {
+    let mut fake = Fake::connected(18);
+    let version = elsewhere(&mut fake, b"k", None);
+    assert_eq!(read_version(&mut fake), version);
+    fake.read_lag = 1;
+    assert_eq!(read_version(&mut fake), version);
+}
+
+#[test]
 fn a_read_version_is_asked_for_anew_in_a_new_epoch() {
     let mut fake = Fake::connected(18);
     fake.withhold();
