@@ -11,10 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ConnectOptions, Transaction};
-use common::Knobs;
+use common::{Knobs, StreamId};
+use futures_util::future::try_join_all;
 use millrace::host::{Host, HostOptions, ServeOptions};
 use millrace::register::RegisterOptions;
-use tokio::runtime::Builder;
+use millrace_client::{Database, Limits, SubscribeOptions};
+use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 
 const ROUNDS: usize = 20;
@@ -73,21 +76,77 @@ fn a_large_value_allocates_under_seven_times_its_size() {
     assert!(bytes < 7 * value_bytes as u64, "{bytes} bytes were allocated");
 }
 
+#[test]
+fn an_event_and_its_checkpoint_cost_the_same_under_a_prefix_of_ten_times_the_streams() {
+    let [small, large] = [1_200, 12_000].map(|count| {
+        let rig = Rig::start();
+        let (db, mut projection) = rig.block_on(async {
+            let names = Vec::from_iter((0..count).map(|number| format!("order-{number}")));
+            for some in names.chunks(1000) {
+                try_join_all(some.iter().map(|name| rig.client.create_stream(name))).await.unwrap();
+            }
+            let db = Database::on_client(rig.client.clone(), Limits::default()).await.unwrap();
+            let projection =
+                db.subscribe_with("p", &[], SubscribeOptions::new().prefix("order-")).await;
+            (db, projection.unwrap())
+        });
+        let stream = rig.block_on(db.stream("order-7")).unwrap();
+        let ledger_end = || {
+            rig.block_on(rig.client.describe_streams([StreamId::RETENTION])).unwrap()[0].next_offset
+        };
+        let before = ledger_end();
+        let mut round = async || {
+            let version = db.append(&stream, "paid").await.unwrap().version;
+            assert_eq!(projection.next_batch().await.unwrap().version, version);
+            projection.checkpoint(version).await.unwrap();
+        };
+        let rounds = [(); ROUNDS]
+            .map(|()| allocation_counter::measure(|| rig.block_on(round())).bytes_total);
+        assert_eq!(
+            ledger_end().since(before),
+            2 * ROUNDS as u64,
+            "the main cursor and the stream's"
+        );
+        rounds.into_iter().min().unwrap()
+    });
+    assert!(large < small * 3 / 2, "{small} and {large} bytes were allocated");
+}
+
+/// A node and its client on this thread.
+struct Rig {
+    client: Client,
+    tasks: LocalSet,
+    runtime: Runtime,
+    _directory: TempDir,
+}
+
+impl Rig {
+    fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let context = runtime.enter();
+        let mut serve = ServeOptions::default();
+        (serve.network.threads, serve.network.proxy_threads) = (Some(0), Some(0));
+        let host = Host::open_with(&options(directory.path()), &serve).unwrap();
+        let address = format!("tcp://{}", host.address().unwrap());
+        let tasks = LocalSet::new();
+        tasks.spawn_local(host.run(std::future::pending(), |_| {}));
+        let connect =
+            Client::connect([address], ConnectOptions::new(directory.path().join("tls/ca.pem")));
+        let client = tasks.block_on(&runtime, connect).unwrap();
+        drop(context);
+        Self { client, tasks, runtime, _directory: directory }
+    }
+
+    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.tasks.block_on(&self.runtime, future)
+    }
+}
+
 /// The allocations and their bytes for one commit of a burst.
 fn cost(commits: u64, value_bytes: usize, extend: fn(&mut Transaction)) -> (u64, u64) {
-    let directory = tempfile::tempdir().unwrap();
-    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let _context = runtime.enter();
-    let mut serve = ServeOptions::default();
-    (serve.network.threads, serve.network.proxy_threads) = (Some(0), Some(0));
-    let host = Host::open_with(&options(directory.path()), &serve).unwrap();
-    let address = format!("tcp://{}", host.address().unwrap());
-    let tasks = LocalSet::new();
-    tasks.spawn_local(host.run(std::future::pending(), |_| {}));
-    let connect =
-        Client::connect([address], ConnectOptions::new(directory.path().join("tls/ca.pem")));
-    let client = tasks.block_on(&runtime, connect).unwrap();
-    let stream = tasks.block_on(&runtime, client.create_stream("s")).unwrap();
+    let rig = Rig::start();
+    let stream = rig.block_on(rig.client.create_stream("s")).unwrap();
     let value = Bytes::from(vec![7; value_bytes]);
     let build = || {
         let mut transaction = Transaction::new();
@@ -96,7 +155,7 @@ fn cost(commits: u64, value_bytes: usize, extend: fn(&mut Transaction)) -> (u64,
     };
     let rounds = [(); ROUNDS].map(|()| {
         assert!(!Path::new(ROUND_MARKER).exists());
-        allocation_counter::measure(|| tasks.block_on(&runtime, burst(&client, commits, build)))
+        allocation_counter::measure(|| rig.block_on(burst(&rig.client, commits, build)))
     });
     let least = |values: [u64; ROUNDS]| values.into_iter().min().unwrap() / commits;
     (least(rounds.map(|of| of.count_total)), least(rounds.map(|of| of.bytes_total)))

@@ -117,9 +117,9 @@ impl Gateway {
         let id = self.stream(name).await?.id();
         let mut since = self.state().named_since.get(&id).copied();
         if since.is_none() {
-            let selectors = vec![Selector::Deleted(id), Selector::Predecessors(id)];
-            let catalog = self.db.session().look_up(selectors).await?;
-            let was_used = catalog.is_deleted(id) || catalog.predecessors(id).next().is_some();
+            // Only the first stream of a name has it as its key.
+            let catalog = self.db.session().look_up(vec![Selector::Id(id)]).await?;
+            let was_used = catalog.deletion(id).is_none_or(|entry| entry.key != name);
             let found = if was_used { self.db.latest_version().await? } else { Version::ZERO };
             let known = &mut self.state().named_since;
             if known.len() >= NAMES_MAX {

@@ -1,7 +1,7 @@
 //! Pull: a subscription's batches as responses of bounded size, with tokens to resume from.
 //!
-//! A token has a version and the id of its log. Two more numbers reveal a later deletion: the highest id of
-//! its streams, deleted ones included, and the count of those that exist.
+//! A token has a version and the id of its log. Two more numbers reveal a later deletion: an id
+//! that none of its streams exceeds, deleted ones included, and the count of those that exist.
 //! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
 //! first, and skips what it has delivered.
 
@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use common::internal::Selector;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::gateway::incomplete_topics;
@@ -41,8 +42,8 @@ struct Pull {
     next_topic_check: Duration,
     /// Zero while the cluster has no stream.
     log_id: u64,
-    /// Under the prefix, when the pull was opened.
-    highest_deleted: u64,
+    /// Of all streams when a pull by prefix was opened.
+    highest_id: u64,
     starts_hash: u64,
     last: Version,
     /// The version that is being sent, with its commit time and the rest of its records.
@@ -74,7 +75,12 @@ impl Gateway {
             return Err(malformed("resume_token is from another cluster"));
         }
         // Before the listing, which then has all other streams with lower ids.
-        let highest_deleted = self.highest_deleted(&request).await?;
+        let mut highest_id = 0;
+        if request.prefix.is_some() {
+            let catalog =
+                self.db.retrying(|| self.db.session().look_up(vec![Selector::Last])).await?;
+            highest_id = catalog.last_id().map_or(0, |id| id.0);
+        }
         let start = match (token, request.after, request.newest) {
             (_, Some(_), true) => return Err(malformed("after cannot be combined with newest")),
             (Some(Token { version, starts_hash: None, .. }), ..) => Start::After(version),
@@ -98,10 +104,10 @@ impl Gateway {
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
         let count_through =
             |id| subscription.streams().iter().filter(|of| of.id().0 <= id).count() as u64;
-        // Read again, because a stream may have been deleted just before the listing.
+        // After the listing, because a stream may have been deleted just before it.
         if let Some(token) = token
             && (count_through(token.highest_id) != token.stream_count
-                || self.highest_deleted(&request).await? > token.highest_id)
+                || self.highest_deleted(&request, token.version).await? > token.highest_id)
         {
             let detail =
                 "resume_token is of other streams: one was deleted, or deleted and created again";
@@ -128,7 +134,7 @@ impl Gateway {
             reported_topics: BTreeSet::new(),
             next_topic_check: self.db.clock().now() + TOPIC_CHECK_INTERVAL,
             log_id,
-            highest_deleted,
+            highest_id,
             starts_hash,
             last: if request.follow { Version::MAX } else { latest },
             version,
@@ -150,9 +156,9 @@ impl Gateway {
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())
     }
 
-    async fn highest_deleted(&self, request: &PullRequest) -> Result<u64> {
+    async fn highest_deleted(&self, request: &PullRequest, after: Version) -> Result<u64> {
         let Some(prefix) = &request.prefix else { return Ok(0) };
-        Ok(self.db.deleted_with_prefix(prefix).await?.last().map_or(0, |(_, id)| id.0))
+        Ok(self.db.deleted_after(prefix, after).await?.last().map_or(0, |(_, id)| id.0))
     }
 }
 
@@ -191,7 +197,12 @@ impl Pull {
         if self.last < Version::MAX || self.db.clock().now() < self.next_topic_check {
             return Ok(Vec::new());
         }
-        let names = self.names.values().map(|name| &**name).collect();
+        // The prefix has all partitions of a topic under it.
+        let is_whole = |name: &str| {
+            !name.contains('/') && self.prefix.as_ref().is_some_and(|of| name.starts_with(of))
+        };
+        let names =
+            self.names.values().map(|name| &**name).filter(|name| !is_whole(name)).collect();
         let topics = incomplete_topics(self.db.session(), &names).await;
         self.next_topic_check = self.db.clock().now() + TOPIC_CHECK_INTERVAL;
         match topics {
@@ -230,7 +241,7 @@ impl Pull {
         let (highest_id, count) =
             (self.names.keys().next_back().map_or(0, |id| id.0), self.names.len());
         let whole =
-            format!("{version}.{}.{}.{count}", self.log_id, highest_id.max(self.highest_deleted));
+            format!("{version}.{}.{}.{count}", self.log_id, highest_id.max(self.highest_id));
         let resume_token = match (more, partial) {
             (true, _) => String::new(),
             (false, true) => format!("{whole}.{}", self.starts_hash),

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use client::handle::SessionHandle;
 use common::catalog::Catalog;
 use common::internal::Selector;
+use common::message::StreamState;
 use common::{Backoff, Code, Knobs, Prng, StreamId, Version};
 use futures_util::future::{BoxFuture, Either, select};
 
@@ -122,6 +123,21 @@ impl Database {
             return Ok(());
         }
         Ok(self.look_up(Vec::new()).await?.check_position(version).map_err(client::Error::from)?)
+    }
+
+    /// The states of any number of streams, with every commit through `version`.
+    pub(crate) async fn describe_all(
+        &self,
+        streams: &[StreamId],
+        version: Version,
+    ) -> Result<Vec<StreamState>> {
+        let mut states = Vec::with_capacity(streams.len());
+        for some in streams.chunks(self.0.knobs.pull_streams_max as usize) {
+            states.extend(
+                self.retrying(|| self.0.session.describe_at(some.to_vec(), version)).await?,
+            );
+        }
+        Ok(states)
     }
 
     /// The selected streams, and the restores.

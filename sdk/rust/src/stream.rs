@@ -88,18 +88,22 @@ impl Database {
     /// The streams whose names start with `prefix`, those of tables included, in the order of their names.
     pub async fn streams_with_prefix(&self, prefix: &str) -> Result<Vec<Stream>> {
         let catalog = self.look_up(vec![Selector::Prefix(prefix.to_owned())]).await?;
-        let found = catalog.with_prefix(prefix).filter_map(|(name, id)| {
-            let kind =
-                catalog.kind(id).filter(|kind| *kind != Kind::Internal && name != API_OUTCOMES)?;
-            Some(Stream::new(self, id, name, kind))
-        });
-        Ok(found.collect())
+        let found = catalog.with_prefix(prefix).filter(|(_, id)| catalog.is_under(*id, prefix));
+        Ok(found
+            .filter_map(|(name, id)| Some(Stream::new(self, id, name, catalog.kind(id)?)))
+            .collect())
     }
 
-    /// The former names and the ids of the deleted streams and tables under `prefix`, by id.
+    /// The former names and the ids of the deleted streams and tables under `prefix`, by id. It may leave out
+    /// those that were deleted through `version`.
     #[doc(hidden)]
-    pub async fn deleted_with_prefix(&self, prefix: &str) -> Result<Vec<(String, StreamId)>> {
-        let catalog = self.look_up(vec![Selector::DeletedPrefix(prefix.to_owned())]).await?;
+    pub async fn deleted_after(
+        &self,
+        prefix: &str,
+        version: Version,
+    ) -> Result<Vec<(String, StreamId)>> {
+        let catalog =
+            self.look_up(vec![Selector::DeletedAfter(prefix.to_owned(), version)]).await?;
         let matching = catalog.deleted_with_prefix(prefix).filter(|(name, id)| {
             *name != API_OUTCOMES && catalog.deleted_kind(*id) != Some(Kind::Internal)
         });

@@ -13,6 +13,7 @@ use tests::binary;
 
 use crate::durability::deployment::{Deployment, Failure, Process, Stop, assert_error};
 use crate::durability::model::{ALL, BULK, Model, Record, assert_records, pull};
+use crate::durability::projection::{CONSUMER, Projection};
 
 /// Commits of each writer between two steps of a rolling upgrade.
 const COMMITS_PER_STEP: usize = 20;
@@ -199,6 +200,7 @@ fn rolling_upgrade(replicas: u64) {
         Load::start(nodes, format!("load-{number}"), writer, reader)
     };
     let loads: Vec<Load> = clients.into_iter().enumerate().map(start).collect();
+    let projection = Projection::start(nodes, "load-");
 
     let mut restart = |id, stop, server: &Path| {
         nodes.stop(&[id], stop);
@@ -220,6 +222,15 @@ fn rolling_upgrade(replicas: u64) {
     }
 
     let written: Vec<_> = loads.into_iter().map(|load| load.finish(nodes)).collect();
+    let records = || written.iter().flat_map(|(_, records)| records);
+    let last = records().map(|record| record.version).max().unwrap();
+    assert_eq!(projection.finish(nodes, last), records().count() as u64);
+    nodes.client = old.clone();
+    for (stream, _) in &written {
+        let unread = nodes.cli(&["pull", stream, "--cursor", CONSUMER]).unwrap();
+        assert!(unread.is_empty(), "an old client resumes before {unread:?}");
+    }
+    nodes.client = new.clone();
     // Every copy is read, by leaving only as many nodes running as the cluster needs.
     for stopped in [1, 2, 3, 1].windows(replicas as usize - 1).take(3) {
         nodes.stop(stopped, Stop::Kill);
@@ -248,6 +259,7 @@ struct Load {
 impl Load {
     fn start(nodes: &mut Deployment, stream: String, writer: &Path, reader: &Path) -> Self {
         nodes.cli(&["stream", "create", &stream]).unwrap();
+        nodes.cli(&["stream", "retain", &stream, "--age", "1d"]).unwrap();
         let mut spawn = |client: &Path, args: &[&str]| {
             nodes.client = client.to_owned();
             let child = nodes.command(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();

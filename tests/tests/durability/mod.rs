@@ -22,6 +22,7 @@ mod layout;
 mod mixed_versions;
 mod model;
 mod outcome;
+mod projection;
 mod salvage;
 mod scenarios;
 mod table;

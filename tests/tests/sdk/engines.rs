@@ -198,15 +198,16 @@ fn delete_streams_with_different_cursors(is_trimmed_first: bool) {
         let (first, trimmed) =
             (db.stream("day.1").await.unwrap(), db.stream("day.2").await.unwrap());
         db.append(&first, "1").await.unwrap();
-        let lost = db.append(&first, "unread").await.unwrap().version;
-        client.trim(trimmed.id(), db.append(&trimmed, "old").await.unwrap().version).await.unwrap();
+        db.append(&first, "unread").await.unwrap();
+        let lost = db.append(&trimmed, "old").await.unwrap().version;
+        client.trim(trimmed.id(), lost).await.unwrap();
         let mut engine = db.subscribe_with("c", &[], options.clone()).await.unwrap();
         let checkpoint = read(&mut engine, 1).await.1;
         engine.checkpoint(checkpoint).await.unwrap();
         drop((engine, db.subscribe_with("idle", &[], options.clone()).await.unwrap()));
         if is_trimmed_first {
             db.delete(&trimmed).await.unwrap();
-            eventually("the purge", async || cursors(node).await.len() == 2).await;
+            eventually("the purge", async || cursors(node).await.len() == 4).await;
         }
         delete_unread(node, &db, &first, &options).await;
         if !is_trimmed_first {
@@ -314,8 +315,9 @@ fn one_checkpoint_moves_the_cursors_of_10_000_streams() {
         assert_eq!(batches, "11");
         engine.checkpoint(version).await.unwrap();
         assert!(cursors(node).await == [version; 10_000]);
-        let by_prefix = db.subscribe_with("d", &[], SubscribeOptions::new().prefix("t"));
-        assert_eq!(code(by_prefix.await), Code::LimitExceeded);
+        let more = db.stream("more").await.unwrap();
+        let listed = Vec::from_iter(all.iter().chain([&more]));
+        assert_eq!(code(db.subscribe("d", &listed, Start::Oldest).await), Code::LimitExceeded);
     });
 }
 

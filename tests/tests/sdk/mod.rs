@@ -6,6 +6,7 @@ mod consumers;
 mod engines;
 mod examples;
 mod isolation;
+mod prefixes;
 mod retries;
 mod served;
 mod services;

@@ -79,8 +79,9 @@ impl CursorWrites {
     }
 
     fn update(&self, targets: &Starts, change: impl Fn(&mut Positions, Version)) {
-        for (stream, own) in lock(&self.cursors).iter_mut() {
-            if let Some(target) = targets.get(stream) {
+        let mut cursors = lock(&self.cursors);
+        for (stream, target) in targets {
+            if let Some(own) = cursors.get_mut(stream) {
                 change(own, *target);
             }
         }

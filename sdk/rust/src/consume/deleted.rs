@@ -3,72 +3,76 @@
 
 use std::collections::BTreeMap;
 
-use common::catalog::LastCursor;
+use client::PullFrom;
+use common::catalog::Entry;
 
 use super::Start;
-use super::cursors::{Cursors, Stored};
-use crate::{Code, Error, Result, StreamId, Version};
+use super::follower::Starts;
+use super::prefix::{Progress, lowest_applied};
+use crate::{Code, Database, Error, Result, StreamId, Version};
 
-/// Returns the consumer's position, or `None` if it has applied nothing yet.
 pub(super) async fn check_deleted(
-    cursors: &Cursors,
+    db: &Database,
     prefix: &str,
-    start: Start,
+    (start, progress): (Start, &Progress),
     skip_through: Version,
-) -> Result<Option<Version>> {
-    let db = &cursors.db;
-    let names = db.deleted_with_prefix(prefix).await?.into_iter().map(|(name, id)| (id, name));
-    let names = BTreeMap::from_iter(names);
-    let (position, own) = match start {
-        Start::After(version) => (lowest([version]), Vec::new()),
-        _ => stored_position(cursors, &names).await?,
-    };
-    // The own cursor on a stream counts until the consumer has advanced after the purge, which needed a skip.
-    let mut applied = BTreeMap::<StreamId, Version>::new();
-    for cursor in own.iter().filter(|cursor| position <= Some(cursor.highest)) {
-        let through = applied.entry(cursor.stream).or_insert(cursor.checkpoint);
-        *through = cursor.checkpoint.min(*through);
-    }
-    let checked = names.keys().filter_map(|id| Some((*id, applied.get(id).copied().or(position)?)));
-    let checked = Vec::from_iter(checked);
-    if checked.is_empty() {
-        return Ok(position);
-    }
-    let (latest, mut newest) = (db.latest_version().await?, None);
-    for chunk in checked.chunks(db.0.knobs.pull_streams_max as usize) {
-        let describe = || db.0.session.describe_at(chunk.iter().map(|of| of.0).collect(), latest);
-        for (state, (stream, after)) in db.retrying(describe).await?.iter().zip(chunk) {
-            if state.last_version > skip_through.max(*after) {
-                newest = newest.max(Some((state.last_version, &names[stream], *after)));
-            }
+) -> Result<()> {
+    // A stream with records after a version was deleted after it.
+    let after = match start {
+        Start::After(version) => lowest_applied([version]),
+        _ => {
+            let own = progress.last_cursors.iter().map(|cursor| cursor.checkpoint);
+            own.chain(progress.applied.or(progress.began)).min()
         }
+    };
+    let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
+    let deleted = db.deleted_after(prefix, after.max(skip_through)).await?.into_iter();
+    let deleted = BTreeMap::from_iter(deleted.map(|(name, id)| (id, name)));
+    if deleted.is_empty() {
+        return Ok(());
     }
-    let Some((last, name, after)) = newest else { return Ok(position) };
+    let latest = db.latest_version().await?;
+    let all_after = |position| deleted.keys().filter_map(move |id| Some((*id, position?)));
+    let mut applied: Starts = match (start, progress.applied, progress.began) {
+        (Start::After(version), ..) => all_after(lowest_applied([version])).collect(),
+        (_, None, Some(began)) => {
+            let since = db.retrying(|| deletions(db, began, latest)).await?.into_iter();
+            since.filter(|id| deleted.contains_key(id)).map(|id| (id, Version::ZERO)).collect()
+        }
+        (_, position, _) => all_after(position).collect(),
+    };
+    let mut own = progress.last_cursors.clone();
+    own.retain(|cursor| start == Start::Oldest && deleted.contains_key(&cursor.stream));
+    own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
+    applied.extend(own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)));
+    let states = db.describe_all(&Vec::from_iter(applied.keys().copied()), latest).await?;
+    let unread = states.iter().filter(|of| of.last_version > skip_through.max(applied[&of.stream]));
+    let Some(newest) = unread.max_by_key(|of| of.last_version) else { return Ok(()) };
     let detail = format!(
-        "stream {name:?} was deleted, and had records after {after}. To continue without them, set \
+        "stream {:?} was deleted, and had records after {}. To continue without them, set \
          skip_deleted_through to {}",
-        last.0
+        deleted[&newest.stream], applied[&newest.stream], newest.last_version.0
     );
     Err(Error::new(Code::UnknownStream, detail))
 }
 
-/// The consumer's position, and its cursors on any deleted streams.
-async fn stored_position(
-    cursors: &Cursors,
-    under_prefix: &BTreeMap<StreamId, String>,
-) -> Result<(Option<Version>, Vec<LastCursor>)> {
-    let live = cursors.stored().await?.into_values().filter_map(Stored::checkpoint);
-    let own = cursors.on_deleted().await?;
-    let matching = own.iter().filter(|cursor| under_prefix.contains_key(&cursor.stream));
-    // The name may have other subscriptions, so cursors outside the prefix count last. They do count, because
-    // a purge records only one of the equal cursors that have read everything.
-    let position = lowest(live)
-        .or_else(|| lowest(matching.map(|cursor| cursor.checkpoint).max()))
-        .or_else(|| lowest(own.iter().map(|cursor| cursor.checkpoint)));
-    Ok((position, own))
-}
-
-/// Zero is no position: the cursor of a stream that was created since the last checkpoint may be there.
-fn lowest(positions: impl IntoIterator<Item = Version>) -> Option<Version> {
-    positions.into_iter().filter(|position| *position > Version::ZERO).min()
+/// The streams that were deleted after `after`, at least through `through`.
+async fn deletions(
+    db: &Database,
+    mut after: Version,
+    through: Version,
+) -> Result<Vec<StreamId>, client::Error> {
+    let mut reader = db.0.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
+    let mut found = Vec::new();
+    while after < through {
+        let pulled = reader.next(through).await?;
+        for batch in &pulled.batches {
+            for delivered in batch.records()? {
+                let entry = Entry::from_record(&delivered.record)?;
+                found.extend(entry.is_deletion().then_some(entry.stream));
+            }
+        }
+        after = pulled.through;
+    }
+    Ok(found)
 }

@@ -2,16 +2,18 @@
 //! watermarks. It runs inside a `futures::Stream`, so a cancelled read does not interrupt it.
 
 use core::time::Duration;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use common::catalog::{API_OUTCOMES, Entry, Kind};
 use futures_util::{Stream, stream};
 
 use super::Batch;
-use super::cursors::{Cursors, Positions};
+use super::changes::Changes;
+use super::cursors::Cursors;
 use super::follower::Follower;
+use super::positions::Positions;
 use super::snapshots::Snapshots;
-use crate::{Filter, Result, StreamId, Version, WallTime};
+use crate::{Code, Error, Filter, Result, StreamId, Version, WallTime};
 
 pub(super) struct Delivery {
     cursors: Cursors,
@@ -23,28 +25,37 @@ pub(super) struct Delivery {
     pulled: VecDeque<Batch>,
     /// The version and commit time of the last batch.
     last: (Version, WallTime),
+    /// The version after which it began.
+    opened: Version,
     prefix: Option<String>,
     watermarks: Option<Duration>,
+    /// The first deletion of one of its streams. It follows the queued batches.
+    deletion: Option<(StreamId, Version)>,
 }
 
 impl Delivery {
-    /// Delivers the versions after `after`. With a prefix, `positions` includes the catalog.
+    /// Delivers the versions after `after`. A prefix comes with the streams that are listed beside it, and
+    /// `positions` then includes the catalog.
     pub(super) fn start(
         cursors: Cursors,
         positions: Positions,
         after: Version,
-        prefix: Option<String>,
+        prefix: Option<(String, BTreeSet<StreamId>)>,
         watermarks: Option<Duration>,
     ) -> impl Stream<Item = Result<Batch>> {
+        let follower = Follower::new(&cursors.db, positions.starts.clone(), Filter::new());
+        let changes = prefix.clone().map(|(prefix, listed)| Changes::new(prefix, listed));
         let delivery = Self {
-            follower: Follower::new(&cursors.db, positions.starts.clone(), Filter::new()),
+            follower: follower.with_changes(changes),
             cursors,
             positions: Some(positions),
             snapshots: Snapshots::default(),
             pulled: VecDeque::new(),
             last: (after, WallTime(0)),
-            prefix,
+            opened: after,
+            prefix: prefix.map(|(prefix, _)| prefix),
             watermarks,
+            deletion: None,
         };
         stream::try_unfold(Box::new(delivery), |mut delivery| async move {
             let batch = delivery.next().await?;
@@ -78,6 +89,7 @@ impl Delivery {
     /// The log's next batch through `version`, or else an empty one at that version.
     async fn next_through(&mut self, version: Version) -> Result<Batch> {
         while self.pulled.is_empty() && self.follower.through < version {
+            self.check_deletion()?;
             let batches = self.follower.next(Some(version)).await?;
             self.accept(batches).await?;
         }
@@ -88,6 +100,7 @@ impl Delivery {
     /// The log's next batch, if it arrives before `deadline`.
     async fn next_until(&mut self, deadline: Option<Duration>) -> Result<Option<Batch>> {
         while self.pulled.is_empty() {
+            self.check_deletion()?;
             let next = self.follower.next(None);
             let batches = match deadline {
                 Some(deadline) => self.cursors.db.until(deadline, "records", next).await.ok(),
@@ -97,6 +110,12 @@ impl Delivery {
             self.accept(batches?).await?;
         }
         Ok(self.pulled.pop_front())
+    }
+
+    /// A pull ends at the deletion of its own streams, but a round leaves out the idle ones.
+    fn check_deletion(&self) -> Result<()> {
+        let Some((stream, version)) = self.deletion else { return Ok(()) };
+        Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted at {version}")))
     }
 
     /// Queues the batches up to the first one that creates a stream that is not read yet. That version is
@@ -110,6 +129,9 @@ impl Delivery {
         for mut batch in batches {
             for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
+                if entry.is_deletion() && new.is_empty() && self.follower.reads(entry.stream) {
+                    self.deletion.get_or_insert((entry.stream, batch.version));
+                }
                 if entry.is_creation()
                     && entry.kind != Kind::Internal
                     && let Some(name) = entry.name.filter(|name| name.starts_with(prefix))
@@ -127,7 +149,7 @@ impl Delivery {
         }
         if let Some(&(_, before)) = new.first() {
             let streams = Vec::from_iter(new.into_iter().map(|(stream, _)| stream));
-            self.cursors.add(&streams, before).await?;
+            self.cursors.add(&streams, self.opened, before).await?;
             self.follower.rewind_with(&streams, before);
         }
         Ok(())

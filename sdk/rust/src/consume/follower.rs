@@ -1,15 +1,17 @@
 //! Reads several streams in commit order, each from a version of its own.
 //!
-//! A pull has one start, so a stream joins it when the others have reached that stream's start.
+//! A pull has one start, so a stream joins it when the others have reached that stream's start. With many
+//! streams under a prefix, it reads in *rounds*: each pulls only the streams with records through its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::PullFrom;
 use client::handle::Reader;
 
+use super::changes::Changes;
 use super::oldest::{self, Oldest};
 use super::{Batch, Start};
-use crate::{Code, Database, Error, Filter, Result, Stream, StreamId, Version};
+use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version};
 
 /// For each stream, the last version that is not read.
 pub(super) type Starts = BTreeMap<StreamId, Version>;
@@ -18,48 +20,75 @@ pub(super) type Starts = BTreeMap<StreamId, Version>;
 pub(super) struct Follower {
     db: Database,
     starts: Starts,
+    /// The latest start of a user's stream. Versions through it may be partial.
+    whole_after: Version,
     filter: Filter,
     /// Everything through here has been returned.
     pub(super) through: Version,
-    reader: Option<Reader>,
+    changes: Option<Changes>,
+    round: Option<Round>,
+    /// The next offsets, so that a gap between two rounds is an error (I12).
+    offsets: BTreeMap<StreamId, Offset>,
+    /// With the version at which further streams join it.
+    reader: Option<(Reader, Version)>,
+}
+
+#[derive(Debug)]
+struct Round {
+    streams: BTreeSet<StreamId>,
+    end: Version,
 }
 
 impl Follower {
     pub(super) fn new(db: &Database, starts: Starts, filter: Filter) -> Self {
-        let through = starts.values().copied().min().unwrap_or_default();
-        Self { db: db.clone(), starts, filter, through, reader: None }
+        let users = starts.range(StreamId::FIRST_USER..).map(|(_, start)| *start);
+        Self {
+            db: db.clone(),
+            whole_after: users.max().unwrap_or_default(),
+            through: starts.values().copied().min().unwrap_or_default(),
+            starts,
+            filter,
+            changes: None,
+            round: None,
+            offsets: BTreeMap::new(),
+            reader: None,
+        }
+    }
+
+    /// Lets it read in rounds once it has many streams.
+    pub(super) fn with_changes(self, changes: Option<Changes>) -> Self {
+        Self { changes, ..self }
     }
 
     /// Waits for records, or until the log is known through `want`. Dropping the future loses nothing.
     pub(super) async fn next(&mut self, want: Option<Version>) -> Result<Vec<Batch>> {
-        let next_start = self.starts.values().copied().filter(|start| *start > self.through).min();
-        let reader = match &mut self.reader {
-            Some(reader) => reader,
-            None => {
-                let reader = self.open().await?;
-                self.reader.insert(reader)
-            }
-        };
-        let pulled =
-            reader.next(want.into_iter().chain(next_start).min().unwrap_or_default()).await;
+        if self.reader.is_none() {
+            self.open(want.unwrap_or_default()).await?;
+        }
+        let Some((reader, end)) = &mut self.reader else { return Ok(Vec::new()) };
+        let end = *end;
+        let want = want.into_iter().chain((end < Version::MAX).then_some(end)).min();
         // After an error, the next call starts again from `through`.
-        let pulled = pulled.inspect_err(|_| self.reader = None)?;
-        let through = pulled.through.min(next_start.unwrap_or(Version::MAX));
-        let mut users = self.starts.range(StreamId::FIRST_USER..);
-        let may_be_partial = next_start.is_some() && users.any(|(_, start)| *start > self.through);
-        let mut batches = Vec::new();
+        let pulled =
+            reader.next(want.unwrap_or_default()).await.inspect_err(|_| self.reader = None)?;
+        let through = pulled.through.min(end);
+        let (mut batches, mut offsets) = (Vec::new(), Vec::new());
         for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
             let records = batch.records().inspect_err(|_| self.reader = None)?;
+            if self.changes.is_some() {
+                offsets.extend(batch.blocks.iter().map(|block| (block.stream, block.end_offset())));
+            }
             if !records.is_empty() {
                 batches.push(Batch {
                     records,
-                    may_be_partial,
+                    may_be_partial: batch.version <= self.whole_after,
                     ..Batch::new(batch.version, batch.commit_time)
                 });
             }
         }
+        self.offsets.extend(offsets);
         self.through = through;
-        self.reader.take_if(|_| next_start == Some(through));
+        self.reader.take_if(|_| through == end);
         Ok(batches)
     }
 
@@ -67,17 +96,52 @@ impl Follower {
         self.starts.contains_key(&stream)
     }
 
-    /// Returns the versions after `through` again, now with these streams.
+    /// Returns the versions after `through` again, now with these streams. It is within the last pull.
     pub(super) fn rewind_with(&mut self, streams: &[StreamId], through: Version) {
         assert!(through <= self.through, "a rewind from {} to {through}", self.through);
         self.starts.extend(streams.iter().map(|stream| (*stream, through)));
+        match &mut self.round {
+            Some(round) => {
+                round.streams.extend(streams);
+                for stream in &round.streams {
+                    self.offsets.remove(stream);
+                }
+            }
+            None => self.offsets.clear(),
+        }
         (self.through, self.reader) = (through, None);
     }
 
-    async fn open(&self) -> Result<Reader> {
-        let started = self.starts.iter().filter(|(_, start)| **start <= self.through);
-        let from = PullFrom::after(started.map(|(stream, _)| *stream).collect(), self.through);
-        Ok(self.db.0.session.reader(from.filter(self.filter.clone()).until_deleted()).await?)
+    /// Only advances `through` if no stream has to be pulled.
+    async fn open(&mut self, want: Version) -> Result<()> {
+        let Self { db, starts, through, changes, round, .. } = self;
+        round.take_if(|round| round.end <= *through);
+        let is_sparse = starts.len() as u64 >= db.0.knobs.sparse_streams_min;
+        if let Some(finder) = changes.as_mut().filter(|_| is_sparse && round.is_none()) {
+            match finder.next(db, starts, (*through, want)).await? {
+                Some((end, streams)) => *round = Some(Round { streams, end }),
+                None => *changes = None,
+            }
+        }
+        let (streams, end) = match round {
+            Some(Round { streams, end }) => (Vec::from_iter(streams.iter().copied()), *end),
+            None => (Vec::from_iter(starts.keys().copied()), Version::MAX),
+        };
+        let (started, later): (Vec<_>, Vec<_>) =
+            streams.into_iter().partition(|id| starts[id] <= *through);
+        let end = later.iter().map(|id| starts[id]).fold(end, Version::min);
+        if started.is_empty() {
+            *through = end;
+            return Ok(());
+        }
+        let known =
+            Vec::from_iter(started.iter().filter_map(|id| Some((*id, *self.offsets.get(id)?))));
+        let from = PullFrom::after(started, self.through).filter(self.filter.clone());
+        let from =
+            known.into_iter().fold(from, |from, (stream, offset)| from.expect(stream, offset));
+        let from = if self.reads(StreamId::CATALOG) { from.unlimited() } else { from };
+        self.reader = Some((self.db.0.session.reader(from.until_deleted()).await?, end));
+        Ok(())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reading streams in commit order: once, under a durable cursor, or into a service's own database.
 
+mod changes;
 mod cursor_writes;
 mod cursors;
 mod deleted;
@@ -7,6 +8,8 @@ mod delivery;
 mod feed;
 mod follower;
 mod oldest;
+mod positions;
+mod prefix;
 mod pull;
 mod service;
 mod snapshots;

@@ -7,7 +7,7 @@ use common::catalog::Kind;
 use common::internal::Selector;
 use futures_util::future::try_join_all;
 
-use super::cursors::{SnapshotCursor, select};
+use super::positions::SnapshotCursor;
 use crate::{Database, Result, StreamId, Version};
 
 /// Snapshots that are looked up at once.
@@ -30,10 +30,14 @@ pub(super) async fn find(
     let streams = Vec::from_iter(streams);
     let read = || {
         let streams = streams.clone();
-        db.0.session.ledger(|ledger| select(ledger, streams))
+        db.0.session.ledger(|ledger| {
+            BTreeMap::from_iter(
+                streams.into_iter().filter_map(|id| Some((id, ledger.stream(id)?.floor))),
+            )
+        })
     };
-    let (_, ledger) = db.retrying(read).await?;
-    let floor = |id| ledger.get(&id).map_or(Version::ZERO, |retention| retention.floor);
+    let (_, floors) = db.retrying(read).await?;
+    let floor = |id| floors.get(&id).copied().unwrap_or_default();
     let mut found =
         BTreeMap::from_iter(streams.into_iter().map(|id| (id, Oldest::After(floor(id)))));
     let trimmed = Vec::from_iter(found.keys().copied().filter(|id| floor(*id) > Version::ZERO));

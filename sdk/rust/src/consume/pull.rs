@@ -79,11 +79,8 @@ impl Database {
         latest: Version,
     ) -> Result<Vec<StreamId>> {
         let raised = Vec::from_iter(floors.keys().copied().filter(|id| floors[id] > Version::ZERO));
-        if raised.is_empty() {
-            return Ok(raised);
-        }
         let (session, mut trimmed) = (&self.0.session, Vec::new());
-        for state in self.retrying(|| session.describe_at(raised.clone(), latest)).await? {
+        for state in self.describe_all(&raised, latest).await? {
             let floor = floors[&state.stream];
             let mut is_trimmed = state.first_offset > Offset::ZERO;
             // A log server may still have records below the floor.

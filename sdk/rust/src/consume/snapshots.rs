@@ -6,7 +6,7 @@ use client::RecordRun;
 use client::snapshot::Chunks;
 
 use super::Batch;
-use super::cursors::Positions;
+use super::positions::Positions;
 use crate::{Database, Delivered, Result, StreamId, Version};
 
 /// By the version of each one's next record.

@@ -3,11 +3,17 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cursors::{Cursors, Positions, SnapshotCursor, Stored};
+use common::catalog::check_name;
+use common::internal::SubscriptionId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::cursors::{Cursors, Stored};
 use super::deleted::check_deleted;
 use super::delivery::Delivery;
 use super::follower::{Resolved, resolve};
 use super::oldest::{self, Oldest};
+use super::positions::{Positions, SnapshotCursor};
+use super::prefix::{self, Progress};
 use super::{Pull, Start, Subscription};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
@@ -98,9 +104,19 @@ impl Database {
                           records of new streams: start after a version instead";
             return Err(Error::new(Code::Malformed, detail));
         }
-        // The listing has every stream that was created through this version.
-        let (mut listed_at, mut matching) = (None, Vec::new());
+        let (count, max) = (streams.len(), self.0.knobs.pull_streams_max);
+        // A subscription by prefix also names the catalog.
+        if (count + usize::from(prefix.is_some())) as u64 > max {
+            let detail =
+                format!("the subscription lists {count} streams; pull_streams_max is {max}");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        // The listing has every stream that was created through this version, and so before `main`.
+        let (mut listed_at, mut matching, mut main) = (None, Vec::new(), None);
         if let Some(prefix) = &prefix {
+            if consumer.is_some_and(|name| check_name(name).is_ok()) {
+                main = prefix::stream_of(self, prefix).await?;
+            }
             listed_at = Some(self.latest_at_least(given).await?);
             matching = self.streams_with_prefix(prefix).await?;
         }
@@ -110,21 +126,34 @@ impl Database {
             _ => resolve(self, &all, Start::After(given)).await?,
         };
         let ids = resolved.starts.keys().copied();
-        let cursors = match (consumer, earlier) {
-            (Some(name), EarlierCursors::Advance) => Cursors::new(self, name, ids)?.exclusive(),
-            (Some(name), EarlierCursors::Keep) => Cursors::new(self, name, ids)?,
-            (None, _) => Cursors::unnamed(self, ids),
+        let listed = BTreeSet::from_iter(streams.iter().map(|stream| stream.id));
+        let cursors = match consumer {
+            Some(name) => {
+                let main = main.or(listed.first().copied().filter(|_| prefix.is_none()));
+                Cursors::new(self, name, ids)?.of(main.map(|main| SubscriptionId {
+                    main,
+                    has_prefix: prefix.is_some(),
+                    selection: xxh3_64(&Vec::from_iter(
+                        listed.iter().flat_map(|id| id.0.to_be_bytes()),
+                    )),
+                    began: listed_at.unwrap_or(resolved.latest),
+                }))
+            }
+            None => Cursors::unnamed(self, ids),
         };
-        cursors.check_count(usize::from(prefix.is_some()))?;
+        let cursors =
+            if earlier == EarlierCursors::Advance { cursors.exclusive() } else { cursors };
+        cursors.check_count(0)?;
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
         }
-        let resumed = match &prefix {
-            Some(prefix) => check_deleted(&cursors, prefix, start, skip_deleted_through).await?,
-            None => None,
-        };
+        let mut progress = Progress::default();
+        if let Some(prefix) = &prefix {
+            progress = prefix::progress(&cursors, prefix).await?;
+            check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
+        }
         let mut positions =
-            open_cursors(&cursors, start, earlier, resolved.latest, &matching, resumed).await?;
+            open_cursors(&cursors, start, earlier, resolved.latest, &matching, &progress).await?;
         let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
         trimmed_streams.retain(|_| start == Start::Oldest);
         positions.skip_through(given);
@@ -135,6 +164,7 @@ impl Database {
         let after = positions.checkpoints().into_values().min().unwrap_or(given);
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
+        let prefix = prefix.map(|prefix| (prefix, listed));
         let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
@@ -180,16 +210,16 @@ async fn open_cursors(
     earlier: EarlierCursors,
     latest: Version,
     matching: &[Stream],
-    resumed: Option<Version>,
+    progress: &Progress,
 ) -> Result<Positions> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
-    let (deadline, mut found, mut checkpoint) =
-        (db.deadline(db.0.limits.timeout), BTreeMap::new(), None);
+    let (deadline, mut found) = (db.deadline(db.0.limits.timeout), BTreeMap::new());
     loop {
         let trimmed_streams = oldest::trimmed_streams(db, &found).await?;
         let opened =
             cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, .. }| {
-                match (start, position) {
+                let is_main = Some(id) == cursors.prefix_stream();
+                match (start, progress.main.filter(|_| is_main).or(position)) {
                     (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
                         let moved = |of: SnapshotCursor| match earlier {
                             EarlierCursors::Keep if of.checkpoint < version => of,
@@ -203,7 +233,7 @@ async fn open_cursors(
                     (Start::After(version), _) => (version, None),
                     (_, Some(position)) => (position, snapshot),
                     (Start::Newest, None) => (latest, None),
-                    (Start::Oldest, None) => match (found.get(&id), checkpoint) {
+                    (Start::Oldest, None) => match (found.get(&id), progress.lowest) {
                         // A stream that the prefix has gained must have lost nothing since the checkpoint.
                         (Some(Oldest::After(floor)), Some(checkpoint))
                             if matching.contains(&id) =>
@@ -221,7 +251,6 @@ async fn open_cursors(
             opened => return opened,
         };
         let stored = cursors.stored().await?;
-        checkpoint = stored.values().filter_map(|stored| stored.position).min().or(resumed);
         let unread =
             Vec::from_iter(stored.keys().copied().filter(|id| stored[id].position.is_none()));
         let newer = oldest::find(db, unread.into_iter()).await?;

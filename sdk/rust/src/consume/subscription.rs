@@ -52,12 +52,14 @@ impl Database {
         version: Version,
     ) -> Result<()> {
         self.latest_at_least(version).await?;
-        self.cursors(consumer, streams)?.advance(version).await
+        self.cursors(consumer, streams)?.advance_remote(version).await
     }
 
-    /// Removes a consumer's or a service's cursors, so that they no longer retain records.
+    /// Removes a consumer's or a service's cursors, so that they no longer retain records. With its last one
+    /// under a prefix, the consumer also loses its position there.
     pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {
-        self.cursors(consumer, streams)?.remove().await
+        self.cursors(consumer, streams)?.remove().await?;
+        super::prefix::forget(self, consumer, streams).await
     }
 
     /// Waits until a consumer has checkpointed every record of these streams through `version`, for up to
@@ -199,6 +201,7 @@ impl futures_util::Stream for Subscription {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = ready!(self.pull.poll_next_unpin(cx));
         if let Some(Ok(batch)) = &next {
+            self.checkpointer.cursors.note_delivered(batch);
             *lock(&self.checkpointer.delivered) = batch.version;
         }
         Poll::Ready(next)

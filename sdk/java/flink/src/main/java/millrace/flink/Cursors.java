@@ -2,6 +2,7 @@ package millrace.flink;
 
 import static org.apache.flink.util.Preconditions.checkState;
 
+import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.NavigableMap;
@@ -25,6 +26,7 @@ import org.slf4j.LoggerFactory;
 final class Cursors {
     private static final Logger LOG = LoggerFactory.getLogger(Cursors.class);
     private static final int CHECKPOINTS_MAX = 32;
+    private static final int PULL_STREAMS_MAX = 10_000;
     private static final long CLOSE_WAIT_MS = 10_000;
 
     private final Client client;
@@ -56,12 +58,13 @@ final class Cursors {
             client.listStreams(request.getPrefix()).forEach(stream -> names.add(stream.getName()));
         }
         names.removeIf(this::hasCursor);
-        if (names.isEmpty()) {
-            return List.of();
+        var trimmed = new ArrayList<String>();
+        for (var some : split(List.copyOf(names))) {
+            try (var pull = client.pull(PullRequest.newBuilder().addAllStreams(some).build())) {
+                trimmed.addAll(pull.next().getTrimmedStreamsList());
+            }
         }
-        try (var pull = client.pull(PullRequest.newBuilder().addAllStreams(names).build())) {
-            return pull.next().getTrimmedStreamsList();
-        }
+        return trimmed;
     }
 
     void checkpointTaken(long checkpoint, Position position) {
@@ -90,6 +93,15 @@ final class Cursors {
         background.shutdownNow();
     }
 
+    /** A prefix may have more streams than a pull can list. */
+    private static List<List<String>> split(List<String> streams) {
+        var parts = new ArrayList<List<String>>();
+        for (int first = 0; first < streams.size(); first += PULL_STREAMS_MAX) {
+            parts.add(streams.subList(first, Math.min(first + PULL_STREAMS_MAX, streams.size())));
+        }
+        return parts;
+    }
+
     private boolean hasCursor(String stream) {
         var all = client.describeStream(stream).getCursorsList();
         return all.stream().anyMatch(cursor -> cursor.getConsumer().equals(consumer));
@@ -109,9 +121,9 @@ final class Cursors {
     private void advance(Position position) {
         var streams = Position.withoutRemoved(position.streams());
         var added = streams.stream().filter(withCursor::add).toList();
-        if (!added.isEmpty()) {
+        for (var some : split(added)) {
             // Only a pull creates cursors.
-            var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(added);
+            var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
             try (var pull = client.pull(request.setAfter(position.version()).build())) {
                 pull.next();
             }

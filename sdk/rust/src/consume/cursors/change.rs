@@ -1,0 +1,292 @@
+//! Reads a consumer's cursors from the ledger, and commits their changes.
+//!
+//! The ledger is read after the read version, and the proxy makes the commit conflict with any later change
+//! of the cursors that it writes, and of the floors under new ones (I13).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use client::{Error, Transaction};
+use common::internal::{CursorTags, Selector, SubscriptionId};
+use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger};
+
+use super::Cursors;
+use crate::consume::follower::Starts;
+use crate::consume::positions::{Positions, SnapshotCursor};
+use crate::{Code, Result, StreamId, Version, WallTime};
+
+/// What the ledger has for one stream.
+#[derive(Clone, Copy, Default)]
+pub(in crate::consume) struct Stored {
+    /// As inherited.
+    pub(in crate::consume) position: Option<Version>,
+    pub(in crate::consume) snapshot: Option<SnapshotCursor>,
+    pub(in crate::consume) tags: CursorTags,
+    /// The stream of the main cursor, if this one has its position.
+    pub(super) inherited_from: Option<StreamId>,
+    pub(super) has_lease: bool,
+    /// That of the subscription that is reading it.
+    pub(super) main_position: Option<Version>,
+    pub(super) floor: Version,
+    cursor: Option<Cursor>,
+    /// Of all consumers.
+    cursor_count: usize,
+}
+
+/// A stream's cursors after a commit.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) through: Version,
+    pub(super) snapshot: Option<SnapshotCursor>,
+    pub(super) is_after_trim: bool,
+    pub(super) write: Write,
+}
+
+/// When the cursor on the stream itself is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Write {
+    Always,
+    IfChanged,
+    /// Also not if the main cursor gives it that position.
+    UnlessInherited,
+    Drop,
+}
+
+/// The cursors after their changes.
+#[derive(Default)]
+pub(super) struct Changed {
+    pub(super) positions: Positions,
+    /// Those that do not inherit, so that each checkpoint must write them.
+    pub(super) separate: BTreeSet<StreamId>,
+    /// Those that only inherit their positions, with the stored ones.
+    pub(super) skipped: Starts,
+}
+
+/// The part of the ledger that concerns some streams.
+pub(super) struct Found {
+    read_version: Version,
+    pub(super) stored: BTreeMap<StreamId, Stored>,
+    /// Of all consumers.
+    cursor_count: usize,
+}
+
+impl Cursors {
+    /// `decide` also gets the main cursor, which is changed only if it is among `streams`.
+    pub(super) async fn change(
+        &self,
+        streams: &[StreamId],
+        decide: impl Fn(StreamId, Stored) -> Result<Target, Error>,
+    ) -> Result<Changed> {
+        let mut all = Changed::default();
+        for some in streams.chunks(self.commit_streams_max()) {
+            let Changed { positions, separate, skipped } =
+                self.db.retrying(|| self.try_change(some, &decide)).await?;
+            all.positions.starts.extend(positions.starts);
+            all.positions.snapshots.extend(positions.snapshots);
+            all.positions.trimmed_streams.extend(positions.trimmed_streams);
+            all.separate.extend(separate);
+            all.skipped.extend(skipped);
+        }
+        all.positions.trimmed_streams.sort_unstable();
+        Ok(all)
+    }
+
+    /// Always includes the main cursor.
+    pub(super) async fn read(&self, streams: &[StreamId]) -> Result<Found, Error> {
+        let own = streams.iter().copied().chain(self.subscription.map(|id| id.main));
+        let (name, own, session) =
+            (self.name.clone(), Arc::new(BTreeSet::from_iter(own)), &self.db.0.session);
+        let read = move |ledger: &Ledger| {
+            let stored = own.iter().map(|id| (*id, Stored::read(ledger, *id, &name)));
+            let others = ledger.separate_streams_of(&name).filter(|id| !own.contains(id));
+            let others = others.filter_map(|id| Some((id, ledger.inherited_cursor(id, &name)?)));
+            (BTreeMap::from_iter(stored), BTreeMap::from_iter(others), ledger.cursor_count())
+        };
+        let (read_version, (mut stored, others, cursor_count)) = session.ledger(read).await?;
+        let main_position = self.subscription.and_then(|id| stored[&id.main].position);
+        stored.values_mut().for_each(|of| of.main_position = main_position);
+        // Most checkpoints need no catalog. A cursor that inherits has no snapshot.
+        let mut candidates = Vec::from_iter(stored.iter_mut().filter(|(_, of)| !of.tags.inherits));
+        if !others.is_empty() && !candidates.is_empty() {
+            let selectors = candidates.iter().map(|(id, _)| Selector::snapshot_of(**id)).collect();
+            let catalog = session.look_up(selectors).await?;
+            for (id, stored) in &mut candidates {
+                let store = catalog.snapshot_stream(**id);
+                stored.snapshot = store
+                    .and_then(|store| Some(SnapshotCursor::decode(store, others.get(&store)?)));
+            }
+        }
+        Ok(Found { read_version, stored, cursor_count })
+    }
+
+    async fn try_change(
+        &self,
+        streams: &[StreamId],
+        decide: impl Fn(StreamId, Stored) -> Result<Target, Error>,
+    ) -> Result<Changed, Error> {
+        let Found { read_version, stored: all, cursor_count } = self.read(streams).await?;
+        let main = match self.subscription {
+            Some(own) => {
+                let is_same =
+                    |id: &SubscriptionId| *id == SubscriptionId { began: id.began, ..own };
+                let id = all[&own.main].tags.subscription.filter(is_same).unwrap_or(own);
+                Some((id, decide(id.main, all[&id.main])?.through))
+            }
+            None => None,
+        };
+        let (mut transaction, mut changed) = (Transaction::new(), Changed::default());
+        let (mut new_count, mut new_snapshots) = (0, Vec::new());
+        for &stream in streams {
+            let stored = all[&stream];
+            let target @ Target { through, snapshot, is_after_trim, .. } = decide(stream, stored)?;
+            let may_inherit = snapshot.is_none() && !stored.has_lease;
+            let inherits = may_inherit && main.is_some_and(|(_, position)| position <= through);
+            let tags = CursorTags { is_after_trim, subscription: main.map(|(id, _)| id), inherits };
+            let change = self.change_of(stream, stored, (target, tags), main.map(|of| of.1))?;
+            changed.positions.starts.insert(stream, through);
+            changed.positions.snapshots.extend(snapshot.map(|snapshot| (stream, snapshot)));
+            changed.positions.trimmed_streams.extend(is_after_trim.then_some(stream));
+            changed.separate.extend((!inherits).then_some(stream));
+            let lagging = stored.cursor.filter(|old| change.is_none() && old.through < through);
+            changed.skipped.extend(lagging.map(|old| (stream, old.through)));
+            new_count += usize::from(stored.cursor.is_none() && change.is_some());
+            let of_snapshot = match (snapshot, stored.snapshot) {
+                _ if snapshot == stored.snapshot => None,
+                (Some(new), Some(old)) if new.position == old.position => {
+                    Some(Change::cursor(new.position.0, &self.name, new.encode()))
+                }
+                (Some(new @ SnapshotCursor { position: (store, after), .. }), _) => {
+                    new_snapshots.push((store, after));
+                    Some(Change::begin_cursor(store, &self.name, new.encode()))
+                }
+                (None, old) => old.map(|old| Change::drop_cursor(old.position.0, &self.name)),
+            };
+            let record = change.map(|change| tags.add_to(change.to_record()));
+            for record in record.into_iter().chain(of_snapshot.map(|of| of.to_record())) {
+                transaction.record(StreamId::RETENTION, &record);
+            }
+        }
+        self.check_snapshot_starts(new_snapshots).await?;
+        if self.name.is_empty() {
+            return Ok(changed);
+        }
+        if new_count > 0 && cursor_count + new_count > ENTRIES_MAX {
+            let detail =
+                format!("the cluster has {cursor_count} cursors; the limit is {ENTRIES_MAX}");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        transaction.read_version(read_version);
+        self.commit(transaction, &changed.positions.checkpoints()).await.map(|()| changed)
+    }
+
+    /// `main_position` is that of the main cursor after the commit.
+    fn change_of(
+        &self,
+        stream: StreamId,
+        stored: Stored,
+        (Target { through, snapshot, write, .. }, tags): (Target, CursorTags),
+        main_position: Option<Version>,
+    ) -> Result<Option<Change>, Error> {
+        let new = |lease_ms, expiry| Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
+        let cursor =
+            stored.cursor.map_or(new(0, Expiry::Hold), |old| new(old.lease_ms, old.expiry));
+        let old = match stored.cursor {
+            old if write == Write::Drop => {
+                return Ok(old.map(|_| Change::drop_cursor(stream, &self.name)));
+            }
+            Some(old) if old.through <= through => old,
+            _ => {
+                self.check_start(stream, stored, through)?;
+                return Ok(Some(Change::begin_cursor(stream, &self.name, cursor)));
+            }
+        };
+        let is_inherited = tags.inherits && main_position == Some(through);
+        let is_current = match write {
+            Write::Always => false,
+            // A call that changes nothing leaves the cursor to its subscription.
+            _ if tags.subscription.is_none() => {
+                stored.position == Some(through) && snapshot == stored.snapshot
+            }
+            _ if stored.tags != tags => false,
+            Write::UnlessInherited => tags.inherits && (is_inherited || old.through == through),
+            Write::IfChanged | Write::Drop => old.through == through,
+        };
+        Ok((!is_current).then(|| Change::cursor(stream, &self.name, cursor)))
+    }
+
+    async fn commit(&self, transaction: Transaction, checkpoints: &Starts) -> Result<(), Error> {
+        if transaction.is_empty() {
+            self.own_writes().iter().for_each(|own| own.end(checkpoints, true));
+            return Ok(());
+        }
+        let writes = match self.own_writes() {
+            Some(own) => vec![Arc::clone(own)],
+            None => self.db.0.subscriptions.named(&self.name),
+        };
+        writes.iter().for_each(|own| own.begin(checkpoints));
+        let outcome = self.db.0.session.commit(transaction).await;
+        if !matches!(outcome, Err(Error::Unknown(_))) {
+            writes.iter().for_each(|own| own.end(checkpoints, outcome.is_ok()));
+        }
+        outcome.map(drop)
+    }
+
+    async fn check_snapshot_starts(&self, starts: Vec<(StreamId, Version)>) -> Result<(), Error> {
+        if starts.is_empty() {
+            return Ok(());
+        }
+        let name = self.name.clone();
+        let read = move |ledger: &Ledger| {
+            Vec::from_iter(
+                starts.iter().map(|&(id, after)| (id, Stored::read(ledger, id, &name), after)),
+            )
+        };
+        let (_, found) = self.db.0.session.ledger(read).await?;
+        found
+            .into_iter()
+            .try_for_each(|(store, stored, after)| self.check_start(store, stored, after))
+    }
+
+    fn check_start(&self, stream: StreamId, stored: Stored, through: Version) -> Result<(), Error> {
+        let Stored { cursor, floor, cursor_count, .. } = stored;
+        if through < floor {
+            let detail =
+                format!("cannot start after {through}: {stream} is trimmed through {floor}");
+            return Err(Error::new(Code::Trimmed, detail));
+        }
+        if cursor.is_none() && !self.name.is_empty() && cursor_count >= CURSORS_OF_STREAM_MAX {
+            let detail =
+                format!("{stream} has reached its limit of {CURSORS_OF_STREAM_MAX} cursors");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        Ok(())
+    }
+}
+
+impl Stored {
+    /// The last version that is not delivered again.
+    pub(in crate::consume) fn checkpoint(self) -> Option<Version> {
+        self.snapshot.map(|of| of.checkpoint).or(self.position)
+    }
+
+    fn read(ledger: &Ledger, stream: StreamId, name: &str) -> Self {
+        let Some(retention) = ledger.stream(stream) else { return Self::default() };
+        let (cursor, mut tags) = (retention.cursors.get(name).copied(), ledger.tags(stream, name));
+        let position = ledger.inherited_cursor(stream, name).map(|of| of.through);
+        tags.is_after_trim &= position == cursor.map(|of| of.through);
+        let main = tags.subscription.filter(|_| tags.inherits).map(|id| id.main);
+        let is_at =
+            |main: &StreamId| ledger.inherited_cursor(*main, name).map(|of| of.through) == position;
+        Self {
+            position,
+            snapshot: None,
+            tags,
+            inherited_from: main.filter(is_at),
+            has_lease: cursor.is_some_and(|of| of.lease_ms > 0),
+            main_position: None,
+            cursor,
+            floor: retention.floor,
+            cursor_count: retention.cursors.len(),
+        }
+    }
+}

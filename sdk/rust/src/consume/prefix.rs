@@ -1,0 +1,148 @@
+//! The cursor that is the position of a subscription by prefix.
+//!
+//! It is on an empty internal stream that stands for the prefix, so it outlasts the deletion of every stream
+//! under it. A consumer of an earlier release has none; its position is then derived from its other cursors.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::PullFrom;
+use client::internal::last_cursors_catalog;
+use common::catalog::{Kind, LastCursor, PREFIX_STREAMS};
+use common::internal::{Selector, SubscriptionId};
+use common::retention::Ledger;
+
+use super::cursors::{Cursors, Stored};
+use crate::{Code, Database, Result, Stream, StreamId, Version};
+
+/// With more cursors left, `unsubscribe` does not check whether all their streams are deleted.
+const REMAINING_CHECKED_MAX: usize = 1024;
+
+/// How far a consumer has come under a prefix.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// Deleted streams must have no later records. `None` if it has applied nothing.
+    pub(super) applied: Option<Version>,
+    /// From this version on, it has needed every stream that was deleted.
+    pub(super) began: Option<Version>,
+    /// Its cursors on deleted streams. Each counts until it has advanced after the purge, which needed a
+    /// skip.
+    pub(super) last_cursors: Vec<LastCursor>,
+    /// Its lowest cursor. A stream without one must have lost nothing since.
+    pub(super) lowest: Option<Version>,
+    /// Where its main cursor belongs, if that is missing or outdated.
+    pub(super) main: Option<Version>,
+}
+
+/// The stream that stands for `prefix`. Without one, a subscription keeps the limits of earlier releases.
+pub(super) async fn stream_of(db: &Database, prefix: &str) -> Result<Option<StreamId>> {
+    let (session, name) = (&db.0.session, format!("{PREFIX_STREAMS}{prefix}"));
+    let ensure = || async {
+        let found = session.find_of_kind(name.clone(), Kind::Internal).await?;
+        let Some(id) = found else {
+            let is_served = session.serves_prefixes().await?;
+            return if is_served {
+                session.ensure_internal(name.clone()).await.map(Some)
+            } else {
+                Ok(None)
+            };
+        };
+        // A cursor on it needs the permission to read it.
+        let mut reader =
+            session.reader(PullFrom::after(vec![id], Version::ZERO).bytes_max(1)).await?;
+        reader.next(Version(1)).await.map(|_| found)
+    };
+    let impossible = [Code::BadName, Code::WrongKind, Code::PermissionDenied, Code::DiskFull];
+    db.retrying(|| async {
+        match ensure().await {
+            Err(error) if impossible.contains(&error.code()) => Ok(None),
+            found => found,
+        }
+    })
+    .await
+}
+
+pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress> {
+    let mut stored = cursors.stored().await?;
+    let main = cursors.prefix_stream().and_then(|id| stored.remove(&id)).unwrap_or_default();
+    let is_own = |of: &Stored| {
+        of.tags.subscription.is_some_and(|id| Some(id.main) == cursors.prefix_stream())
+    };
+    // Without the main cursor, its own are those of a first start that was interrupted.
+    let live = stored.into_values().filter(|of| main.position.is_some() || !is_own(of));
+    let live = Vec::from_iter(live.filter(|of| of.position.is_some()));
+    let lowest = live.iter().filter_map(|of| of.position).min();
+    let mut last_cursors = last_cursors(cursors).await?;
+    if let (Some(position), Some(SubscriptionId { began, .. })) =
+        (main.position, main.tags.subscription)
+        && (live.is_empty() || live.iter().any(is_own))
+    {
+        let (applied, lowest) = (lowest_applied([position]), lowest.or(Some(position)));
+        last_cursors.retain(|cursor| applied <= Some(cursor.highest));
+        return Ok(Progress { applied, began: Some(began), last_cursors, lowest, main: None });
+    }
+    let checkpoints = live.iter().filter_map(|of| of.checkpoint());
+    let mut deleted = BTreeSet::new();
+    if !last_cursors.is_empty() {
+        deleted.extend(
+            cursors.db.deleted_after(prefix, Version::ZERO).await?.into_iter().map(|(_, id)| id),
+        );
+    }
+    let matching = last_cursors.iter().filter(|cursor| deleted.contains(&cursor.stream));
+    // The name may have other subscriptions, so cursors outside the prefix count last. They do count, because
+    // a purge records only one of the equal cursors that have read everything.
+    let applied = lowest_applied(checkpoints.clone())
+        .or_else(|| lowest_applied(main.position))
+        .or_else(|| lowest_applied(matching.map(|cursor| cursor.checkpoint).max()))
+        .or_else(|| lowest_applied(last_cursors.iter().map(|cursor| cursor.checkpoint)));
+    let main = checkpoints.min().or(applied);
+    last_cursors.retain(|cursor| applied <= Some(cursor.highest));
+    Ok(Progress { applied, began: None, last_cursors, lowest: lowest.or(applied), main })
+}
+
+/// Drops the main cursor of each prefix of `streams` under which the consumer has no cursor left.
+pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -> Result<()> {
+    let name = consumer.to_owned();
+    let find = move |ledger: &Ledger| {
+        let mut by_main = BTreeMap::<StreamId, Vec<StreamId>>::new();
+        for (stream, tags) in ledger.streams_of(&name) {
+            if let Some(id) = tags.subscription.filter(|id| id.has_prefix) {
+                by_main.entry(id.main).or_default().extend((stream != id.main).then_some(stream));
+            }
+        }
+        by_main.retain(|_, remaining| remaining.len() <= REMAINING_CHECKED_MAX);
+        by_main
+    };
+    let (_, by_main) = db.retrying(|| db.0.session.ledger(find.clone())).await?;
+    for (main, remaining) in by_main {
+        let selectors =
+            remaining.iter().copied().map(Selector::Deleted).chain([Selector::Id(main)]);
+        let catalog = db.look_up(selectors.collect()).await?;
+        let prefix = catalog.name(main).and_then(|name| name.strip_prefix(PREFIX_STREAMS));
+        if prefix.is_some_and(|prefix| streams.iter().any(|of| of.name().starts_with(prefix)))
+            && remaining.iter().all(|stream| catalog.is_deleted(*stream))
+        {
+            Cursors::new(db, consumer, [main].into_iter())?.remove().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Zero is no position: the cursor of a stream that was created since the last checkpoint may be there.
+pub(super) fn lowest_applied(positions: impl IntoIterator<Item = Version>) -> Option<Version> {
+    positions.into_iter().filter(|position| *position > Version::ZERO).min()
+}
+
+/// The consumer's cursors on deleted streams, whether or not they are purged.
+async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
+    let (session, name) = (&cursors.db.0.session, cursors.name());
+    let find = || async {
+        // The ledger comes first: the catalog records the last cursors before they are dropped.
+        let own = name.to_owned();
+        let (_, ledger) =
+            session.ledger(move |ledger| ledger.positions(Some(&own), &BTreeSet::new())).await?;
+        let catalog = last_cursors_catalog(session, &ledger).await?;
+        let remaining = catalog.remaining_cursors(&ledger).into_iter().map(|(_, cursor)| cursor);
+        Ok(remaining.chain(catalog.recorded_cursors(name)).collect())
+    };
+    cursors.db.retrying(find).await
+}
