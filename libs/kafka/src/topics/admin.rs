@@ -35,8 +35,8 @@ const SKIPPED_IDS_DOUBLINGS_MAX: u32 = 6;
 
 /// Topics in one administrative request.
 const TOPICS_MAX: usize = 1000;
-/// The gateway creates no stream in a cluster that has this many.
-const STREAMS_MAX: usize = 100_000;
+/// The partitions of all topics that the gateways have created.
+const CLUSTER_PARTITIONS_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -326,10 +326,11 @@ fn create_streams(
             format!("the partition count ({count}) must be from {min} to {PARTITIONS_MAX}");
         return fail(Kafka::InvalidPartitions, message);
     }
-    if state.catalog.counts().0 + indexes.len() > STREAMS_MAX {
+    let existing: usize = state.topics.values().map(|of| 1 + of.row.partitions.len()).sum();
+    if existing + indexes.len() > CLUSTER_PARTITIONS_MAX {
         return fail(
             Kafka::PolicyViolation,
-            format!("the cluster would have over {STREAMS_MAX} streams"),
+            format!("the cluster would have over {CLUSTER_PARTITIONS_MAX} partitions"),
         );
     }
     let next = state.catalog.next_id().0;
