@@ -211,6 +211,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'millrace_retention_overdue_cursors{job="millrace",instance="a"}', values: 1x20}
+      - {series: 'millrace_retention_abandoned_consumers{job="millrace",instance="a"}', values: 1x20}
       - {series: 'millrace_kafka_group_lag{job="millrace",instance="a",group="slow"}', values: 100001x20}
       - {series: 'millrace_kafka_group_lag{job="millrace",instance="a",group="fast"}', values: 100000x20}
     promql_expr_test:
@@ -220,4 +221,5 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="MillraceCursorOverdue",severity="warning",job="millrace"}', value: 1}
+          - {labels: '{alertname="MillraceConsumerAbandoned",severity="warning",job="millrace"}', value: 1}
           - {labels: '{alertname="MillraceKafkaGroupLagging",severity="warning",job="millrace",group="slow"}', value: 1}

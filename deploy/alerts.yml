@@ -145,6 +145,14 @@ groups:
           summary: "A cursor of {{ $labels.job }} retains data after its lease expired."
           description: "Restart its consumer or drop it; see `millrace cursor list`."
 
+      - alert: MillraceConsumerAbandoned
+        expr: max by (job) (millrace_retention_abandoned_consumers) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A consumer of {{ $labels.job }} retains old records and has stopped checkpointing."
+          description: "Restart it or drop its cursors; see `millrace cursor list`."
+
       - alert: MillraceKafkaGroupLagging
         expr: max by (job, group) (millrace_kafka_group_lag) > 100000
         for: 15m

@@ -38,6 +38,7 @@ impl OwnClient {
         options.knobs.key_bytes_max = knobs.key_bytes_max;
         options.knobs.transaction_ranges_max = knobs.transaction_ranges_max;
         options.knobs.pull_streams_max = knobs.pull_streams_max;
+        options.knobs.sparse_streams_min = knobs.sparse_streams_min;
         Self { addresses, options, client: OnceCell::new() }
     }
 

@@ -67,15 +67,19 @@ objects! {
         passes: u64,
         last_pass_ms: Option<u64>,
         streams: u64,
-        cursors: u64,
+        cursors: u64 [summary],
         cursors_dropped: u64,
         overdue_cursors: u64 [summary],
         overdue: Vec<OverdueCursor>,
+        abandoned_consumers: u64 [summary],
+        abandoned: Vec<AbandonedConsumer>,
         audit_differs: bool,
         last_error: Option<String>,
     }
 
     struct OverdueCursor { stream: u64, cursor: String, through: u64, overdue_ms: u64 }
+
+    struct AbandonedConsumer { consumer: String, stream: u64, idle_ms: u64 }
 
     struct Archive {
         enabled: bool [summary],

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use status::{LastError, Level, Problem, Status};
+use common::retention::ENTRIES_MAX;
+use status::{LastError, Level, Problem, Retention, Status};
 
 use super::{Overview, reaches_register};
 
@@ -310,11 +311,27 @@ impl Problems<'_> {
     }
 
     fn check_cursors(&mut self) {
-        let passes = self.cluster.live().filter_map(|node| node.retention.as_ref());
-        if let Some(count @ 1..) = passes.map(|retention| retention.overdue_cursors).max() {
+        let passes = Vec::from_iter(self.cluster.live().filter_map(|node| node.retention.as_ref()));
+        let highest = |count: fn(&Retention) -> u64| passes.iter().map(|of| count(of)).max();
+        if let Some(count @ 1..) = highest(|of| of.overdue_cursors) {
             let what = format!("cursors that retain data after their lease expired: {count}");
             let action = "Restart their consumers or drop them; see `millrace cursor list`.";
             self.add(Level::Warning, "cursors_overdue", what, action);
+        }
+        if let Some(count @ 1..) = highest(|of| of.abandoned_consumers) {
+            let what = format!(
+                "consumers that retain old records and have stopped checkpointing: {count}"
+            );
+            let action = "Restart them or drop their cursors; see `millrace cursor list`.";
+            self.add(Level::Warning, "consumers_abandoned", what, action);
+        }
+        if let Some(percent @ BUDGET_WARNING_PERCENT..) =
+            highest(|of| of.cursors * 100 / ENTRIES_MAX as u64)
+        {
+            let what =
+                format!("cursors use {percent} % of their budget; at 100 %, new ones are refused");
+            let action = "Drop unused cursors, or delete streams; see `millrace cursor list`.";
+            self.add(Level::Warning, "cursors_budget", what, action);
         }
     }
 

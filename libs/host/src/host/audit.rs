@@ -9,7 +9,6 @@ use anyhow::{Context, Result};
 use client::async_client::Client;
 use common::ages::VersionAges;
 use common::message::{ClusterView, Place, StreamState};
-use common::retention::Retention;
 use common::{Epoch, Knobs, NodeId, StreamId, Version};
 
 /// Settings, and state between passes.
@@ -41,12 +40,12 @@ impl AuditRetention {
         self.differs
     }
 
-    /// `committed` is a read version that was obtained after `view`.
+    /// `committed` is a read version that was obtained after `view`. `floor` is the highest of any stream.
     pub(super) async fn pass(
         &mut self,
         client: &Client,
         (view, committed): (&ClusterView, Version),
-        ledger: &[(StreamId, Retention)],
+        floor: Version,
         ages: &VersionAges,
     ) -> Result<()> {
         let states = client.describe_at([StreamId::AUDIT], committed).await?;
@@ -69,7 +68,6 @@ impl AuditRetention {
             through = through.max(client.locate(StreamId::AUDIT, place).await?.0);
         }
         // Audit records share segments with all streams, and would keep other trims from freeing space.
-        let floor = ledger.iter().map(|(_, retention)| retention.floor).max().unwrap_or_default();
         if floor > through.max(state.trimmed_through) && is_disk_full(client, state).await? {
             tracing::warn!(
                 code = "audit_trimmed_early",

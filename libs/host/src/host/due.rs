@@ -36,8 +36,11 @@ struct Oldest {
 enum Due {
     No,
     Yes,
-    /// If the stream has a record at or below this version, or at least so many bytes.
-    If(Option<Version>, Option<u64>),
+    /// If the stream has a record at or below `expired`, or at least `bytes`.
+    If {
+        expired: Option<Version>,
+        bytes: Option<u64>,
+    },
 }
 
 impl DueStreams {
@@ -51,13 +54,14 @@ impl DueStreams {
         ledger: &[(StreamId, Retention)],
         ages: &VersionAges,
     ) -> Vec<StreamId> {
+        self.carried_out.retain(|stream, _| ledger.binary_search_by_key(stream, |of| of.0).is_ok());
         let (mut due, mut undecided) = (Vec::new(), Vec::new());
         for (stream, retention) in ledger {
             match judge(retention, self.carried_out.get(stream).copied().unwrap_or_default(), ages)
             {
                 Due::No => {}
                 Due::Yes => due.push(*stream),
-                Due::If(expired, bytes) => undecided.push((*stream, expired, bytes)),
+                Due::If { expired, bytes } => undecided.push((*stream, expired, bytes)),
             }
         }
         let (earlier, mut unread) = (std::mem::take(&mut self.oldest), Vec::new());
@@ -94,15 +98,24 @@ impl DueStreams {
 
     async fn read_oldest(&mut self, client: &Client, states: &[(StreamState, Version)]) {
         let read = async |(state, _): &(StreamState, Version)| {
-            let from = PullFrom::after(vec![state.stream], state.trimmed_through).bytes_max(1);
-            let pulled = client.handle().reader(from).await.ok()?.next(Version::ZERO).await.ok()?;
-            let version = pulled.batches.first()?.version;
+            let version = first_version(client, state.stream, state.trimmed_through).await?;
             Some((state.stream, Oldest { offset: state.first_offset, version }))
         };
         for some in states.chunks(READS_MAX) {
             self.oldest.extend(join_all(some.iter().map(read)).await.into_iter().flatten());
         }
     }
+}
+
+/// The version of the stream's next record, which must exist.
+pub(super) async fn first_version(
+    client: &Client,
+    stream: StreamId,
+    after: Version,
+) -> Option<Version> {
+    let from = PullFrom::after(vec![stream], after).bytes_max(1);
+    let pulled = client.handle().reader(from).await.ok()?.next(Version::ZERO).await.ok()?;
+    Some(pulled.batches.first()?.version)
 }
 
 fn judge(retention: &Retention, carried_out: Version, ages: &VersionAges) -> Due {
@@ -120,7 +133,7 @@ fn judge(retention: &Retention, carried_out: Version, ages: &VersionAges) -> Due
     let bytes = (has_size_limit && raised(Version::MAX).is_some()).then_some(policy.bytes);
     match (aged.and_then(raised), bytes) {
         (None, None) => Due::No,
-        (expired, bytes) => Due::If(expired, bytes),
+        (expired, bytes) => Due::If { expired, bytes },
     }
 }
 
@@ -145,8 +158,8 @@ mod tests {
             ((0, u64::MAX), Some((11, 0)), 10, Due::No),
             ((0, u64::MAX), Some((10, 5)), 10, Due::Yes),
             ((3000, 0), None, 10, Due::No),
-            ((1000, 7), None, 10, Due::If(Some(Version(20)), Some(7))),
-            ((3000, 7), Some((11, 0)), 10, Due::If(None, Some(7))),
+            ((1000, 7), None, 10, Due::If { expired: Some(Version(20)), bytes: Some(7) }),
+            ((3000, 7), Some((11, 0)), 10, Due::If { expired: None, bytes: Some(7) }),
             ((1000, 7), Some((10, 0)), 10, Due::No),
         ] {
             let cursor = cursor.map(|(through, lease_ms)| {

@@ -3,7 +3,7 @@
 //! ```text
 //!  each PASS   list the ledger --> for each stream that is due: enforce, IN_FLIGHT at a time
 //!              node of the first proxy: does it       others: only look, for the alarm of the overdue
-//!              at the end: purge deleted streams, tidy the ledger
+//!              at the end: purge deleted streams, tidy the ledger, look for abandoned consumers
 //!
 //!  report <--- what was found: streams, cursors, who is overdue, the last error ---> status, metrics
 //! ```
@@ -23,12 +23,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use client::Enforced;
 use client::async_client::{Client, Tidied};
-use common::retention::{Expiry, Retention};
+use client::internal::unseen_streams;
+use common::retention::{Expiry, Ledger, Retention};
 use common::{Halt, NodeId, StreamId, Version};
 use status::Status;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
+use super::abandoned::Abandoned;
 use super::ages::AgesFile;
 use super::audit::AuditRetention;
 use super::config::Config;
@@ -45,8 +47,8 @@ use crate::worker::Worker;
 pub(super) const IN_FLIGHT: usize = 256;
 /// Streams in one `Describe` request.
 const DESCRIBED_MAX: u64 = 1024;
-/// Overdue cursors that the report names.
-const OVERDUE_NAMED_MAX: usize = 100;
+/// Overdue cursors, and abandoned consumers, that the report names.
+const NAMED_MAX: usize = 100;
 /// Steps of tidying the ledger in one pass, at most.
 const TIDY_STEPS_MAX: usize = 64;
 /// After a pass that failed.
@@ -64,6 +66,7 @@ struct Passes {
     audit: AuditRetention,
     purge: Purge,
     due: DueStreams,
+    abandoned: Abandoned,
     /// The ledger could be read since.
     served_since: Instant,
     duty: watch::Sender<tables::Duty>,
@@ -95,6 +98,7 @@ impl Enforcer {
             audit: AuditRetention::new(node, &config.knobs),
             purge: Purge::new(described_max),
             due: DueStreams::new(described_max),
+            abandoned: Abandoned::new(&config.knobs, described_max),
             served_since: Instant::now(),
             duty: watch::Sender::new(None),
             report: Arc::default(),
@@ -160,15 +164,12 @@ impl Passes {
     }
 
     async fn pass(&mut self, client: &Client, groups: &Groups) -> Result<()> {
-        let looked = async {
-            Ok((
-                client.cluster().await?,
-                client.list_retention().await?,
-                client.read_version().await?,
-            ))
-        }
-        .await;
-        let (view, all, committed) =
+        // With inherited positions, each checkpoint would raise the floors of idle streams.
+        let stored =
+            |ledger: &Ledger| Vec::from_iter(ledger.iter().map(|(id, of)| (id, of.clone())));
+        let looked =
+            async { Ok((client.cluster().await?, client.handle().ledger(stored).await?)) }.await;
+        let (view, (committed, all)) =
             looked.inspect_err(|_: &anyhow::Error| self.served_since = Instant::now())?;
         self.ages.observe(committed);
         let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == self.node);
@@ -187,7 +188,7 @@ impl Passes {
             }
             report.found.cursors = cursors;
             report.found.overdue_cursors = count;
-            report.found.overdue = overdue.into_iter().take(OVERDUE_NAMED_MAX).collect();
+            report.found.overdue = overdue.into_iter().take(NAMED_MAX).collect();
         });
         let mut failed = None;
         if enforces {
@@ -198,15 +199,24 @@ impl Passes {
             let read_through = |stream| {
                 known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO)
             };
-            for some in due.chunks(IN_FLIGHT) {
+            let unseen = unseen_streams(client.handle(), &due).await?;
+            let seen = Vec::from_iter(due.iter().copied().filter(|id| !unseen.contains_key(id)));
+            for some in seen.chunks(IN_FLIGHT) {
                 failed = self.enforce(client, some, read_through).await.err().or(failed);
             }
             failed = passed.err().or(failed);
             // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
-            failed = self.purge.pass(client, &all).await.err().or(failed);
+            failed = self.purge.pass(client).await.err().or(failed);
             failed = tidy(client).await.err().or(failed);
+            match self.abandoned.pass(client, &unseen, &self.ages.ages()).await {
+                Ok((abandoned, dropped_count)) => self.report_abandoned(abandoned, dropped_count),
+                Err(error) => failed = Some(error),
+            }
+        } else {
+            self.report_abandoned(Vec::new(), 0);
         }
-        let audited = self.audit.pass(client, (&view, committed), &all, &self.ages.ages()).await;
+        let floor = all.iter().map(|(_, of)| of.floor).fold(self.purge.highest_floor, Version::max);
+        let audited = self.audit.pass(client, (&view, committed), floor, &self.ages.ages()).await;
         failed = failed.or(audited.err());
         with(&self.report, |report| report.found.audit_differs = self.audit.differs());
         if let Some(error) = failed {
@@ -217,6 +227,22 @@ impl Passes {
             report.last_pass = Some(Instant::now());
         });
         Ok(())
+    }
+
+    fn report_abandoned(&self, mut abandoned: Vec<status::AbandonedConsumer>, dropped_count: u64) {
+        let count = abandoned.len() as u64;
+        abandoned.truncate(NAMED_MAX);
+        with(&self.report, |report| {
+            if count > report.found.abandoned_consumers {
+                tracing::warn!(
+                    code = "consumers_abandoned",
+                    "{count} idle consumers are retaining data"
+                );
+            }
+            report.found.abandoned_consumers = count;
+            report.found.abandoned = abandoned;
+            report.found.cursors_dropped += dropped_count;
+        });
     }
 
     /// Enforces some streams at once; all of them, whatever becomes of one.

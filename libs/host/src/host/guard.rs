@@ -222,6 +222,7 @@ fn held_bytes(message: &Message, missing_count: usize) -> usize {
         Message::ReadRows(read) => {
             read.query.begin.len() + read.query.end.as_ref().map_or(0, |end| end.len())
         }
+        Message::FindChanges(find) => find.prefix.len() + size_of_val(&find.streams[..]),
         Message::Describe(describe) => size_of_val(&describe.streams[..]),
         other => other.commit_request().map_or(0, request_bytes) as usize,
     };

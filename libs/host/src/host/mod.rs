@@ -2,13 +2,16 @@
 //!
 //! The module `shell` has the event loop. The others are its parts, and know nothing of it.
 
+mod abandoned;
 mod ages;
 mod api;
 mod archive;
 mod audit;
+mod catalog_file;
 mod certificate;
 mod config;
 mod credentials;
+mod deletions;
 mod directory;
 mod disk;
 mod due;

@@ -2,16 +2,21 @@
 //! deletes orphaned snapshot streams. All work is derived from the log, so any node can resume it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use client::Transaction;
 use client::async_client::Client;
-use common::catalog::{Catalog, DELETIONS_MAX};
-use common::internal::Selector;
+use client::internal::last_cursors_catalog;
+use common::catalog::DELETIONS_MAX;
+use common::internal::{Selector, last_floor};
 use common::message::StreamState;
-use common::retention::{Policy, Retention};
+use common::record::Record;
+use common::retention::{Change, Ledger, Policy, Retention};
 use common::{StreamId, Version};
 use tokio::task::JoinSet;
 
+use super::deletions::Deletions;
 use super::enforcer::{IN_FLIGHT, is_held};
 
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
@@ -19,60 +24,68 @@ const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 
 /// State between passes.
 pub(super) struct Purge {
-    /// Streams per `Describe` request, and purged streams that one pass checks again.
+    /// Streams per `Describe` request.
     described_max: usize,
-    purged: BTreeSet<StreamId>,
-    /// A write admitted before a deletion can commit after the purge, so streams are rechecked in turn.
-    recheck_from: StreamId,
+    deletions: Deletions,
+    /// The deleted streams that are not known to be purged.
+    due: BTreeSet<StreamId>,
+    /// The highest floor of a deleted stream. The ledger does not keep those.
+    pub(super) highest_floor: Version,
 }
 
 impl Purge {
-    pub(super) const fn new(described_max: usize) -> Self {
-        Self { described_max, purged: BTreeSet::new(), recheck_from: StreamId::ZERO }
+    pub(super) fn new(described_max: usize) -> Self {
+        Self {
+            described_max,
+            deletions: Deletions::default(),
+            due: BTreeSet::new(),
+            highest_floor: Version::ZERO,
+        }
     }
 
-    /// Purges every deleted stream, even if some fail. `ledger` is sorted by stream.
-    pub(super) async fn pass(
-        &mut self,
-        client: &Client,
-        ledger: &[(StreamId, Retention)],
-    ) -> Result<()> {
-        let deleted = client.list_deleted_streams().await?;
-        let mut due: Vec<StreamId> = deleted.into_iter().map(|(_, stream)| stream).collect();
-        if due.is_empty() {
-            return Ok(());
+    /// Purges every deleted stream that is due, even if some fail.
+    pub(super) async fn pass(&mut self, client: &Client) -> Result<()> {
+        let mut result = self.deletions.find(client, &mut self.due).await;
+        if self.due.is_empty() {
+            return result;
         }
-        let has_cursors = |(stream, retention): &(StreamId, Retention)| {
-            !retention.cursors.is_empty() && due.binary_search(stream).is_ok()
+        let (mut due, streams) = (Vec::from_iter(self.due.iter().copied()), self.due.clone());
+        let select = move |ledger: &Ledger| {
+            BTreeMap::from_iter(
+                streams.into_iter().filter_map(|id| Some((id, ledger.stream(id)?.clone()))),
+            )
         };
-        let recorded = if ledger.iter().any(has_cursors) {
-            self.record_last_cursors(client).await
-        } else {
-            Ok(())
-        };
-        let may_drop_cursors = recorded.is_ok();
-        let mut result = recorded.and(delete_orphans(client).await);
-        let rechecked =
-            self.purged.extract_if(self.recheck_from.., |_| true).take(self.described_max).last();
-        let next = rechecked.and_then(|last| self.purged.range(last..).next());
-        self.recheck_from = next.copied().unwrap_or(StreamId::ZERO);
-        let held = |stream: StreamId| {
-            let (_, retention) =
-                &ledger[ledger.binary_search_by_key(&stream, |(id, _)| *id).ok()?];
-            is_held(retention).then_some(retention)
-        };
-        due.retain(|stream| !self.purged.contains(stream) || held(*stream).is_some());
-        due.retain(|stream| {
-            may_drop_cursors || held(*stream).is_none_or(|of| of.cursors.is_empty())
-        });
+        let (_, ledger) = client.handle().ledger(select).await?;
+        let has_cursors =
+            |stream: &StreamId| ledger.get(stream).is_some_and(|of| !of.cursors.is_empty());
+        if due.iter().any(has_cursors)
+            && let Err(error) = self.record_last_cursors(client).await
+        {
+            due.retain(|stream| !has_cursors(stream));
+            result = Err(error);
+        }
+        result = result.and(delete_orphans(client).await);
         for streams in due.chunks(self.described_max) {
-            for states in client.describe_streams(streams.to_vec()).await?.chunks(IN_FLIGHT) {
+            let mut states = client.describe_streams(streams.to_vec()).await?;
+            let floors = states.iter().map(|of| of.trimmed_through.max(of.last_version));
+            self.highest_floor = floors.fold(self.highest_floor, Version::max);
+            let is_purged = |of: &mut StreamState| {
+                of.first_offset == of.next_offset && !ledger.contains_key(&of.stream)
+            };
+            for state in states.extract_if(.., is_purged) {
+                self.due.remove(&state.stream);
+            }
+            for states in states.chunks(IN_FLIGHT) {
                 let start = |state: &StreamState| {
-                    purge(client.clone(), *state, held(state.stream).cloned())
+                    purge(
+                        client.clone(),
+                        *state,
+                        ledger.get(&state.stream).cloned().unwrap_or_default(),
+                    )
                 };
                 for purged in states.iter().map(start).collect::<JoinSet<_>>().join_all().await {
                     match purged {
-                        Ok(stream) => drop(self.purged.insert(stream)),
+                        Ok(stream) => drop(self.due.remove(&stream)),
                         Err(error) => result = Err(error),
                     }
                 }
@@ -81,28 +94,25 @@ impl Purge {
         result.context("purging deleted streams")
     }
 
-    /// Records the cursors that a subscription by prefix needs to notice deleted records: each one with
-    /// unread records, and one for a position at which its consumer has no live cursor.
+    /// Records the cursors that a subscription by prefix needs to notice deleted records: each one
+    /// with unread records, and one for a position at which its consumer has no live cursor.
     async fn record_last_cursors(&self, client: &Client) -> Result<()> {
-        // The pass's ledger may be older than the deletions, and than the last checkpoints before them.
-        let ledger = client.list_retention().await?;
-        let find = move |catalog: &Catalog| {
-            let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
-            let live = live.flat_map(|(_, retention)| &retention.cursors);
-            let remaining = catalog.remaining_cursors(&ledger).into_iter();
-            (
-                BTreeSet::from_iter(live.map(|(name, cursor)| (name.clone(), cursor.through))),
-                Vec::from_iter(remaining.map(|(name, cursor)| (name.to_owned(), cursor))),
-            )
-        };
-        let (mut positions, remaining) = client.handle().catalog(find).await?;
+        let due = Arc::new(self.due.clone());
+        let (_, ledger) =
+            client.handle().ledger(move |ledger| ledger.positions(None, &due)).await?;
+        let catalog = last_cursors_catalog(client.handle(), &ledger).await?;
+        let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
+        let live = live.flat_map(|(_, retention)| &retention.cursors);
+        let mut positions =
+            BTreeSet::from_iter(live.map(|(name, cursor)| (name.as_str(), cursor.through)));
+        let remaining = catalog.remaining_cursors(&ledger);
         for cursors in remaining.chunks(self.described_max) {
             let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
             let states = client.describe_streams(Vec::from_iter(streams)).await?;
             let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
             for (name, cursor) in cursors {
                 let is_new = cursor.checkpoint > Version::ZERO
-                    && positions.insert((name.clone(), cursor.checkpoint));
+                    && positions.insert((name, cursor.checkpoint));
                 if is_new || cursor.checkpoint < ends[&cursor.stream] {
                     client.handle().ensure_internal(cursor.name(name)).await?;
                 }
@@ -121,16 +131,36 @@ async fn delete_orphans(client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn purge(client: Client, state: StreamState, held: Option<Retention>) -> Result<StreamId> {
+async fn purge(client: Client, state: StreamState, retention: Retention) -> Result<StreamId> {
     let stream = state.stream;
-    if let Some(retention) = held {
-        for name in retention.cursors.keys() {
-            client.drop_cursor(stream, name).await?;
-        }
+    // A deletion that was read before an accepted loss must not cost a live stream its records.
+    if !client.handle().look_up(vec![Selector::Deleted(stream)]).await?.is_deleted(stream) {
+        return Ok(stream);
+    }
+    if is_held(&retention) {
+        // `drop_cursor` would end a subscription by prefix with its last stream.
+        let drops =
+            retention.cursors.keys().map(|name| Change::drop_cursor(stream, name).to_record());
+        commit(&client, drops.collect()).await?;
         client.set_policy(stream, Policy::default()).await?;
     }
-    if state.first_offset < state.next_offset {
-        client.trim(stream, state.last_version).await?;
+    let has_records = state.first_offset < state.next_offset;
+    let floor = retention.floor.max(if has_records { state.last_version } else { Version::ZERO });
+    if floor > Version::ZERO {
+        client.trim(stream, floor).await?;
+        commit(&client, vec![last_floor(Change::floor(stream, floor).to_record())]).await?;
     }
     Ok(stream)
+}
+
+async fn commit(client: &Client, records: Vec<Record>) -> Result<()> {
+    if !records.is_empty() {
+        let mut transaction = Transaction::new();
+        transaction.read_version(client.handle().read_version().await?);
+        for record in &records {
+            transaction.record(StreamId::RETENTION, record);
+        }
+        client.commit(transaction).await?;
+    }
+    Ok(())
 }

@@ -172,8 +172,10 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Cursors of all streams";
     "millrace_retention_overdue_cursors": Gauge(status.retention.as_ref()?.overdue_cursors),
         "Cursors that retain data after their lease has expired";
+    "millrace_retention_abandoned_consumers": Gauge(status.retention.as_ref()?.abandoned_consumers),
+        "Consumers that retain old records and have stopped checkpointing";
     "millrace_retention_cursors_dropped_total": Counter(status.retention.as_ref()?.cursors_dropped),
-        "Cursors dropped because their lease expired";
+        "Cursors dropped because their lease expired or their consumer was abandoned";
 };
 
 /// Of the node that leads.

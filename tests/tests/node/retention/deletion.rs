@@ -46,8 +46,9 @@ fn deletion_frees_a_full_disk_and_the_name_across_restarts() {
     run(async {
         let client = node.client().await;
         wait_until_trimmed(&client, old, count).await;
-        let (_, left) = &client.list_retention().await.unwrap()[0];
-        assert!(left.cursors.is_empty() && left.policy.is_none(), "{left:?}");
+        let is_forgotten =
+            async || client.list_retention().await.unwrap().iter().all(|(id, _)| *id != old);
+        eventually("its cursor, policy and floor are gone", is_forgotten).await;
         eventually("space returns", async || client.create_stream("orders").await.is_ok()).await;
         for _ in 0..count / 2 {
             eventually("space is reused", async || write(&client, old.plus(2)).await.is_ok()).await;

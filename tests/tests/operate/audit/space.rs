@@ -74,11 +74,23 @@ fn a_transaction_too_large_to_record_commits_and_is_reported() {
 
 #[test]
 fn a_full_disk_is_freed_by_trimming_a_stream() {
+    free_a_full_disk(async |client, stream| {
+        client.trim(stream, client.read_version().await.unwrap()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_full_disk_is_freed_by_deleting_a_stream() {
+    free_a_full_disk(async |client, stream| client.delete_stream(stream).await.unwrap());
+}
+
+fn free_a_full_disk(free: impl AsyncFnOnce(&Client, StreamId)) {
     let directory = tempfile::tempdir().unwrap();
     let node = start(&directory, &["--quota-bytes", "4194304", "--knob", "audit_bytes_max=0"]);
     run(async {
         let client = node.client().await;
         let stream = client.create_stream("s").await.unwrap();
+        let other = client.create_stream("other").await.unwrap();
         let full = loop {
             if let Err(error) = append_with_large_keys(&client, stream).await {
                 break error;
@@ -90,8 +102,8 @@ fn a_full_disk_is_freed_by_trimming_a_stream() {
             client.commit(large_keys()).await.unwrap();
         }
         assert!(gap_reasons(&verify(&node, &[]).one_json()).contains(&"disk_full"));
-        client.trim(stream, client.read_version().await.unwrap()).await.unwrap();
-        while append_with_large_keys(&client, stream).await.is_err() {
+        free(&client, stream).await;
+        while append_with_large_keys(&client, other).await.is_err() {
             tokio::time::sleep(POLL).await;
         }
     });

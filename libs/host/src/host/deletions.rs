@@ -1,0 +1,97 @@
+//! Finds the deleted streams that the next purge must look at, by reading the catalog stream.
+//!
+//! It keeps no list of them. After it has read the whole catalog once, it finds each new deletion at once.
+//! The earlier ones are swept in turn, because a write that was admitted before a deletion can commit after
+//! the purge.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use client::PullFrom;
+use client::async_client::Client;
+use common::catalog::Entry;
+use common::internal::Selector;
+use common::{StreamId, Version};
+
+/// Of the catalog in one pass: for new deletions, and for the sweep.
+const NEW_BYTES_MAX: u64 = 16 << 20;
+const SWEPT_BYTES_MAX: u64 = 128 << 10;
+/// A pull would wait for an unreachable log server for ever.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Deletions {
+    /// New deletions were read through here.
+    through: Version,
+    swept_through: Version,
+    /// No deletion lies at or below it, so each sweep begins there.
+    first_after: Version,
+}
+
+impl Deletions {
+    /// Adds them to `found`, which has each of them before it is skipped for good.
+    pub(super) async fn find(
+        &mut self,
+        client: &Client,
+        found: &mut BTreeSet<StreamId>,
+    ) -> Result<()> {
+        let latest = client.handle().read_version().await?;
+        // The log may have been rolled back.
+        if self.through > latest {
+            *self = Self::default();
+        }
+        let after = self.through;
+        let (through, new) = read(client, (after, latest), NEW_BYTES_MAX).await?;
+        found.extend(new);
+        self.through = through;
+        let (swept_through, swept) =
+            read(client, (self.swept_through, after), SWEPT_BYTES_MAX).await?;
+        if swept.is_empty() && self.swept_through == self.first_after {
+            self.first_after = swept_through;
+        }
+        self.swept_through = if swept_through >= after { self.first_after } else { swept_through };
+        found.extend(swept);
+        Ok(())
+    }
+}
+
+/// The deletions after a version, and the version through which they are complete: at least `end`, unless
+/// that takes more than `bytes_max`.
+async fn read(
+    client: &Client,
+    (mut after, end): (Version, Version),
+    bytes_max: u64,
+) -> Result<(Version, Vec<StreamId>)> {
+    let (session, mut bytes) = (client.handle(), 0);
+    let (mut deleted, mut reused) = (Vec::new(), Vec::new());
+    let from = PullFrom::after(vec![StreamId::CATALOG], after).bytes_max(bytes_max.min(1 << 20));
+    let mut reader = session.reader(from).await?;
+    while after < end && bytes < bytes_max / 2 {
+        let pulled = tokio::time::timeout(READ_TIMEOUT, reader.next(end)).await??;
+        for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
+            bytes += run.encoded.len() as u64;
+            for record in run.records() {
+                let entry = Entry::from_record(&record?.1.share(&run.encoded))?;
+                deleted.extend(entry.is_deletion().then_some(entry.stream));
+                reused.extend(
+                    entry.reused_name().map(|name| (name.to_owned(), run.position.version)),
+                );
+            }
+        }
+        after = pulled.through;
+    }
+    // A salvage may have lost the deletion of a name's earlier stream.
+    if !reused.is_empty() {
+        let last_fork = session.look_up(Vec::new()).await?.forks().last().map(|fork| fork.version);
+        for (name, version) in reused.into_iter().filter(|(_, version)| Some(*version) < last_fork)
+        {
+            let selector = Selector::DeletedAfter(name.clone(), version.minus_saturating(1));
+            let catalog = session.look_up(vec![selector]).await?;
+            deleted.extend(
+                catalog.deleted_with_prefix(&name).filter(|of| of.0 == name).map(|of| of.1),
+            );
+        }
+    }
+    Ok((after, deleted))
+}
