@@ -1,10 +1,16 @@
 //! The processes of a run: real nodes and real client state machines, with one common interface.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use common::internal::CatalogSnapshot;
 use common::wire::Envelope;
 use common::{
-    Endpoint, Epoch, Incarnation, Knobs, Message, Peer, Prng, Role, Time, Timer, WallTime,
+    Endpoint, Epoch, Incarnation, Knobs, Message, NodeId, Peer, Prng, Role, Time, Timer, WallTime,
 };
-use node::internal::{Action, Context, Input as NodeInput, step as step_node};
+use node::internal::{
+    Action, Context, Input as NodeInput, catalog_snapshot, resume_catalog, step as step_node,
+};
 use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
@@ -33,7 +39,11 @@ pub struct NodeProcess {
     pub(crate) knobs: Knobs,
     out: Vec<Action>,
     jobs: Vec<ProxyJob>,
+    catalog_file: Option<CatalogFile>,
 }
+
+/// The last snapshot of a node's catalog. It outlasts even the loss of the disk, which the node must notice.
+type CatalogFile = Arc<Mutex<Option<CatalogSnapshot>>>;
 
 /// Makes the processes of a run.
 #[derive(Debug)]
@@ -43,6 +53,7 @@ pub(crate) struct Spawner {
     writers: u64,
     shared: SharedHandle,
     may_grow: bool,
+    catalog_files: BTreeMap<NodeId, CatalogFile>,
 }
 
 impl Spawner {
@@ -54,7 +65,7 @@ impl Spawner {
         writers: u64,
         shared: SharedHandle,
     ) -> Self {
-        Self { topology, knobs, writers, shared, may_grow: false }
+        Self { topology, knobs, writers, shared, may_grow: false, catalog_files: BTreeMap::new() }
     }
 
     /// The same, whose only node may get company.
@@ -80,19 +91,31 @@ impl Spawn for Spawner {
         };
         // Proxies run as jobs never, always, or from a few open requests on.
         let has_jobs = self.shared.borrow().has_batches_and_jobs() && rng.chance(2, 3);
-        let node = if has_jobs { node.with_proxy_jobs(rng.below(16 << 10)) } else { node };
+        let mut node = if has_jobs { node.with_proxy_jobs(rng.below(16 << 10)) } else { node };
+        let catalog_file = Some(self.catalog_files.entry(me.node).or_default().clone());
+        let stored = catalog_file.iter().find_map(|file| file.lock().ok()?.as_ref()?.encode());
+        if let Some(bytes) = stored {
+            resume_catalog(
+                &mut node,
+                CatalogSnapshot::decode(&bytes).expect("it was just encoded"),
+            );
+        }
         let mut knobs = self.knobs.clone();
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
-            return RunProcess::Node(NodeProcess::new(node, knobs), None);
+            return RunProcess::Node(
+                NodeProcess { catalog_file, ..NodeProcess::new(node, knobs) },
+                None,
+            );
         };
         let budget_bytes = rng
             .pick(&[None, Some(0), Some(1), Some(2), Some(4)])
             .map(|of| of * knobs.segment_bytes);
         let reads = Reads::new(archive, me.node, rng);
-        RunProcess::Node(NodeProcess::new(node.with_archive(budget_bytes), knobs), Some(reads))
+        let process = NodeProcess::new(node.with_archive(budget_bytes), knobs);
+        RunProcess::Node(NodeProcess { catalog_file, ..process }, Some(reads))
     }
 }
 
@@ -121,7 +144,7 @@ impl Process for RunProcess {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new(), jobs: Vec::new() }
+        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), catalog_file: None }
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -142,7 +165,13 @@ impl NodeProcess {
     }
 
     fn step_with(&mut self, step: &mut Step<'_>, input: Input, archive: Option<&Reads>) {
-        let Self { node, knobs, out, jobs } = self;
+        let Self { node, knobs, out, jobs, catalog_file } = self;
+        // At about one step in sixty.
+        if let Some(file) = catalog_file.as_ref().filter(|_| step.now.0.is_multiple_of(61))
+            && let (Some(snapshot), Ok(mut file)) = (catalog_snapshot(node), file.lock())
+        {
+            *file = Some(snapshot);
+        }
         let mut is_timer_armed = !jobs.is_empty();
         let mut s = Context { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {

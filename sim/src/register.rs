@@ -65,6 +65,7 @@ pub struct Register {
     replicated: Bytes,
     has_lagging_standby: bool,
     is_rolled_back: bool,
+    has_operator: bool,
     down_until: Moment,
     /// Nodes whose requests vanish.
     cut_off: Vec<NodeId>,
@@ -82,10 +83,17 @@ impl Register {
             replicated: Bytes::new(),
             has_lagging_standby: false,
             is_rolled_back: false,
+            has_operator: false,
             down_until: Moment::ZERO,
             cut_off: Vec::new(),
             prng,
         }
+    }
+
+    /// While answers are lost, an operator also stores the same value again now and then. A leader then loses
+    /// its compare-and-set, although no rival has locked the log servers.
+    pub(crate) fn with_operator(self) -> Self {
+        Self { has_operator: true, ..self }
     }
 
     /// A node cannot reach it until [`Register::calm`].
@@ -139,8 +147,10 @@ impl Register {
         answered: bool,
         out: &mut Vec<(Moment, Consultation)>,
     ) {
-        // An operator has stored the same value again. Unlike a rival's claim, that locks no log server.
-        if self.profile.lost_ppm > 0 && self.prng.chance(self.profile.lost_ppm, 8_000_000) {
+        if self.has_operator
+            && self.profile.lost_ppm > 0
+            && self.prng.chance(self.profile.lost_ppm, 8_000_000)
+        {
             self.overwrite(self.value.clone());
         }
         let outcome = match request.op {

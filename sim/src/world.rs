@@ -184,7 +184,8 @@ impl<S: Spawn> World<S> {
             next_arming: 0,
             hosts: ByNode::new(),
             network: Network::new(profile.network.clone(), randomness),
-            register: Register::new(profile.register.clone(), randomness.stream("register", 0)),
+            register: Register::new(profile.register.clone(), randomness.stream("register", 0))
+                .with_operator(),
             spawn,
             profile,
             randomness,

@@ -24,7 +24,7 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 12] = [
+const TABLE_COUNTS: [&str; 14] = [
     "api.commits",
     "api.partial_responses",
     "api.refusals",
@@ -32,11 +32,13 @@ const TABLE_COUNTS: [&str; 12] = [
     "tables.engines_resumed",
     "tables.expired_rows",
     "tables.loads_after_trim",
+    "tables.prefix_checkpoints",
     "tables.retried_transactions",
     "tables.served_scans",
     "tables.service_commits",
     "tables.snapshot_batches",
     "tables.unknown_outcomes",
+    "tables.unseen_streams",
 ];
 /// Some of these are marks.
 const ARCHIVE_COUNTS: [&str; 21] = [

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use client::Transaction;
+use client::internal::unseen_streams;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use futures_channel::mpsc;
@@ -62,7 +63,9 @@ async fn enforce_retention(sim: &Sim) {
             continue;
         };
         Arc::make_mut(&mut ages).observe(sim.executor.now(), version);
-        for (stream, _) in ledger {
+        let streams = Vec::from_iter(ledger.into_iter().map(|(stream, _)| stream));
+        let Ok(unseen) = unseen_streams(&sim.session, &streams).await else { continue };
+        for stream in streams.into_iter().filter(|stream| !unseen.contains_key(stream)) {
             let (ages, served_for) = (ages.clone(), sim.now() - served_since);
             let enforce = sim.session.call(move |session, cx, call| {
                 session.enforce_retention_measured(cx, call, stream, ages, served_for);

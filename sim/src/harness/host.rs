@@ -87,13 +87,6 @@ impl Host {
         self.slot.is_woken.set(false);
         if node == BACKGROUND {
             self.tasks.run(cx, session, || ());
-            for output in cx.out.iter() {
-                if let Output::Send { message: Message::CommitRequest(request), .. } = output
-                    && request.sections.iter().any(|section| section.stream == StreamId::CATALOG)
-                {
-                    self.state.push(Action::ExpectStream);
-                }
-            }
         } else {
             self.tasks.run(cx, session, || context.count_operation());
             cx.out.retain(|output| {
@@ -150,7 +143,6 @@ impl Host {
             request.sections.iter().map(|section| section.stream).find(|id| id.is_system());
         match system {
             Some(StreamId::CATALOG) => {
-                self.state.push(Action::ExpectStream);
                 context.record(Kind::Operation, request, "sends a catalog change");
             }
             Some(_) => {

@@ -68,8 +68,6 @@ pub(crate) enum Action {
     Outage(NodeId),
     Failover,
     EndFaults,
-    /// The oracle must expect trims of one more stream.
-    ExpectStream,
 }
 
 impl State {

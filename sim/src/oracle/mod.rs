@@ -158,6 +158,11 @@ impl Oracles {
             && self.trims.is_wanted(node, stream, version)
     }
 
+    /// For clients that trim without telling the oracle. Their own checks (K3, I17) judge what is left.
+    pub(crate) const fn allow_all_trims(&mut self) {
+        self.trims.are_all_asked = true;
+    }
+
     /// A log server may free the blocks of a stream through this version, because the archive has them.
     pub(crate) fn allow_eviction(&mut self, node: NodeId, stream: StreamId, through: Version) {
         self.trims.allow_eviction(node, stream, through);

@@ -28,7 +28,8 @@ impl Reads {
     ) -> Judged {
         match observation {
             Observation::AskedReadVersion { number } => {
-                self.asked.insert((client, *number), facts.acknowledged());
+                // A retransmission may get the response to the original.
+                self.asked.entry((client, *number)).or_insert(facts.acknowledged());
             }
             Observation::GotReadVersion { number, version } => {
                 let floor = self.asked.remove(&(client, *number)).unwrap_or_default();

@@ -12,6 +12,8 @@ use crate::observe::Observation;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trims {
     asked: BTreeMap<StreamId, Version>,
+    /// Each stream counts as asked in full, from when a log server first has it.
+    pub(super) are_all_asked: bool,
     /// The cursors that exist for sure: how far each was asked to be advanced.
     cursors: BTreeMap<(StreamId, String), Version>,
     /// How far those were asked to be advanced that nobody has heard of yet.
@@ -57,6 +59,14 @@ impl Trims {
     }
 
     pub(super) fn note(&mut self, from: Endpoint, note: &Note, facts: &Facts) -> Judged {
+        match note {
+            _ if !self.are_all_asked => {}
+            Note::Accepted { blocks, .. } => {
+                self.asked.extend(blocks.iter().map(|(stream, ..)| (*stream, Version::MAX)));
+            }
+            Note::Trimmed { stream, .. } => raise(&mut self.asked, *stream, Version::MAX),
+            _ => {}
+        }
         match note {
             // The stream has moved away; the run judges that by the register.
             Note::Trimmed { stream, through: Version::MAX, .. } => {

@@ -3,20 +3,16 @@
 use core::time::Duration;
 use std::rc::Rc;
 
-use common::{Prng, StreamId, Version};
+use common::Prng;
 
-use super::{Eyes, LIVENESS_MS, MS, OPERATOR, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
+use super::{LIVENESS_MS, MS, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::faults::Fault;
-use crate::observe::Observation;
 use crate::oracle::Violation;
 use crate::random::Randomness;
 use crate::swarm::Config;
 use crate::tables;
 use crate::workload::FIRST_CLIENT;
-use crate::world::Happened;
 
-/// No run creates a stream with a higher id.
-pub(super) const STREAM_ID_MAX: u64 = 512;
 /// Creating topics or tables takes several times the commits of the native warm-up.
 pub(super) const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
 
@@ -68,19 +64,7 @@ pub(super) fn run_async(
             }
             _ => rng.chance(1, one_in),
         });
-        run.allow_all_trims()?;
+        run.oracles.allow_all_trims();
         phases(run, Duration::from_millis(tick_ms), rng)
     })
-}
-
-impl Run {
-    /// These clients trim without telling the oracle. Their own checks (K3, I17) judge what is left.
-    pub(super) fn allow_all_trims(&mut self) -> Result<(), Violation> {
-        (0..=STREAM_ID_MAX).try_for_each(|id| self.allow_trims(StreamId(id)))
-    }
-
-    pub(super) fn allow_trims(&mut self, stream: StreamId) -> Result<(), Violation> {
-        let asked = Observation::AskedTrim { stream, through: Version::MAX };
-        self.oracles.judge(&Happened::Observation(OPERATOR, asked), &Eyes(&self.world))
-    }
 }

@@ -5,9 +5,8 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use common::{NodeId, StreamId};
+use common::NodeId;
 
-use super::async_clients::STREAM_ID_MAX;
 use super::{MS, Options, Run, Turn, WARM_UP_MS_MAX, catch_panic, run_with};
 use crate::clock::Moment;
 use crate::disk::Crash;
@@ -37,7 +36,6 @@ pub(super) struct Driver {
     plan: Plan,
     /// The planned faults that have become due.
     due: Rc<RefCell<Vec<FaultId>>>,
-    last_stream: StreamId,
 }
 
 /// Runs a test with one seed. With `only`, the seed's other faults are left out.
@@ -58,8 +56,7 @@ pub fn run_test(
         run.recorder = Some(recorder.clone());
         run.shared.borrow_mut().test = Some(state.clone());
         let plan = Plan::new(&run.config, core::mem::take(&mut run.plan), setup.faults, only);
-        let last_stream = StreamId(STREAM_ID_MAX);
-        let driver = Driver { state: state.clone(), plan, due: due.clone(), last_stream };
+        let driver = Driver { state: state.clone(), plan, due: due.clone() };
         cause = match catch_panic(|| run.through_test(driver, setup.time_limit)) {
             Err(violation) if violation.rule != OVER => Some(cause_of(violation, &state)),
             // A random fault can take the reply that a forced outcome was waiting for.
@@ -110,7 +107,7 @@ impl Run {
                 self.driver = Some(driver);
                 return Ok(());
             };
-            self.act(&mut driver, action)?;
+            self.act(action);
             self.judge()?;
         }
         violated!(HANG, "processes woke each other {ACTIONS_MAX} times while no time passed")
@@ -118,7 +115,7 @@ impl Run {
 
     /// Ends with a violation in any case: [`OVER`] if the test has a result.
     fn through_test(&mut self, driver: Driver, time_limit: Duration) -> Result<(), Violation> {
-        self.allow_all_trims()?;
+        self.oracles.allow_all_trims();
         self.start_all();
         self.until("the first epoch", WARM_UP_MS_MAX, |run| {
             !run.world.register_state().generations.is_empty()
@@ -158,7 +155,7 @@ impl Run {
         }
     }
 
-    fn act(&mut self, driver: &mut Driver, action: Action) -> Result<(), Violation> {
+    fn act(&mut self, action: Action) {
         match action {
             Action::Start(node) => self.world.start(node),
             Action::Stop(node) => self.world.crash(node, Crash::Kill),
@@ -177,12 +174,7 @@ impl Run {
                 self.calm_since = self.calm_since.map(|since| since.max(back));
             }
             Action::EndFaults => self.end_faults(),
-            Action::ExpectStream => {
-                driver.last_stream.0 += 1;
-                self.allow_trims(driver.last_stream)?;
-            }
         }
-        Ok(())
     }
 
     /// Unlike a planned fault, this also applies after the faults have ended.

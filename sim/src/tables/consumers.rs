@@ -22,6 +22,7 @@ pub(super) struct Stored {
     rows: RefCell<BTreeMap<Bytes, Bytes>>,
     copied: Cell<Version>,
     copy_checkpoint: Cell<Version>,
+    pub(super) projection: super::orders::Projection,
     pub(super) files: super::served::Files,
 }
 

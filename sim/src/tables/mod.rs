@@ -3,7 +3,7 @@
 //! ```text
 //! transactions, blind writers --> table + journal <-- subscription      compactors --> snapshots
 //! API callers --> gateway -------^   `--> table server --> reads
-//! services --> sequence --> their feeds
+//! services --> sequence --> their feeds          orders --> a stream each --> projection by prefix
 //! ```
 //!
 //! Each commit appends its attempt's number to the journal, which gives the order that `history` replays.
@@ -11,6 +11,7 @@
 mod consumers;
 mod gateway;
 mod history;
+mod orders;
 mod served;
 mod writers;
 
@@ -102,18 +103,24 @@ impl Application {
         let (service, feed) = self.retrying(async || self.start_service(&open).await).await;
         // The final check waits for this consumer, so its cursor must exist.
         self.retrying(async || self.subscribe(&open).await).await;
+        self.retrying(async || self.subscribe_to_orders(&open.db, false).await).await;
         self.reach(Phase::Opened);
         let write_and_check = async {
             let transactions = join_all(
                 (0..=self.below(3)).map(|_| self.repeat(async || self.transact(&open).await)),
             );
-            join(transactions, self.repeat(async || self.extend_sequence(&open, &service).await))
-                .await;
+            let orders = join(
+                self.repeat(async || self.write_orders(&open.db).await),
+                self.repeat(async || self.project_orders(&open.db).await),
+            );
+            let sequence = self.repeat(async || self.extend_sequence(&open, &service).await);
+            join3(transactions, orders, sequence).await;
             self.reach(Phase::Written);
             while !self.workload.have_all_reached(Phase::Written) {
                 self.pause(5).await;
             }
             self.retrying(async || self.check(&open).await).await;
+            self.retrying(async || self.check_orders(&open.db).await).await;
             self.reach(Phase::Checked);
         };
         let consume = self.retrying(async || self.consume(&open).await);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::session::{CallId, Completion, Session};
+use common::message::{Message, ReadVersionReply};
 use common::wire::Envelope;
 use common::{
     Cx, Endpoint, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, StreamId, Time, Timer,
@@ -215,6 +216,11 @@ impl Actor {
                 self.take(&mut cx, answer);
             }
         }
+        for output in &out {
+            if let Output::Send { message: Message::ReadVersionRequest(asked), .. } = output {
+                self.io.observe(Observation::AskedReadVersion { number: asked.request.0 });
+            }
+        }
         // What the application asked for comes first.
         step.out.append(&mut self.io.effects);
         for output in out.drain(..) {
@@ -294,6 +300,10 @@ impl Process for Actor {
                     return;
                 }
                 let Envelope { from, to, epoch, message } = *envelope;
+                // The session would hide a stale one behind an earlier one.
+                if let Message::ReadVersionReply(ReadVersionReply { request, version }) = message {
+                    actor.io.observe(Observation::GotReadVersion { number: request.0, version });
+                }
                 // What is addressed to an earlier connection is dropped.
                 if to.incarnation == actor.io.session.me_at(from.node).incarnation {
                     actor.io.session.step(cx, Event::Message { from, epoch, message });
