@@ -188,6 +188,7 @@ def streams(results: list[Figures]) -> Rows:
         ("creations a second", "creations_per_s", 1, "{:,.0f}"),
         ("a new client's first commit", "first_commit_ms", 1, "{:.1f} ms"),
         ("a checkpoint on one stream", "checkpoint_ms", 1, "{:.1f} ms"),
+        ("an event and its checkpoint, by prefix", "prefix_round_ms", 1, "{:.1f} ms"),
         ("idle CPU", "idle_cpu_percent", 1, "{:.2f} %"),
         ("restart until a commit", "start_ms", 1, "{:,.0f} ms"),
         ("node memory then", "rss_bytes", 1e6, "{:,.0f} MB"),

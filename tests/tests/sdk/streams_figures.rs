@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use common::StreamId;
 use futures_util::{StreamExt, stream};
-use millrace_client::Start;
+use millrace_client::{Start, SubscribeOptions};
 use serde_json::{Value, json};
 use tests::{report_figures, setting};
 
@@ -31,6 +31,7 @@ fn many_streams() {
         std::thread::sleep(IDLE);
         let idle_cpu_percent = (cpu_us(&node) - before_us) / IDLE.as_micros() as f64 * 100.0;
         let (start_ms, rss_bytes) = runtime.block_on(restart(&mut node));
+        let prefix_round_ms = runtime.block_on(follow_all(&node));
         runtime.block_on(async {
             let client = node.client().await;
             for some in ids[1..].chunks(DELETIONS_PER_COMMIT) {
@@ -42,7 +43,7 @@ fn many_streams() {
             "streams": count, "creations_per_s": creations_per_s, "first_commit_ms": first_commit_ms,
             "checkpoint_ms": checkpoint_ms, "idle_cpu_percent": idle_cpu_percent, "start_ms": start_ms,
             "rss_bytes": rss_bytes, "emptied_start_ms": emptied_start_ms,
-            "emptied_rss_bytes": emptied_rss_bytes,
+            "emptied_rss_bytes": emptied_rss_bytes, "prefix_round_ms": prefix_round_ms,
         }));
     }
 }
@@ -67,6 +68,22 @@ async fn use_one(node: &Node) -> (f64, f64) {
         subscription.checkpoint(version).await.unwrap();
     };
     (first_commit_ms, median_ms(checkpoint).await)
+}
+
+/// The median time of an event, its delivery and its checkpoint, under the prefix of all streams.
+async fn follow_all(node: &Node) -> f64 {
+    let db = connect(node).await;
+    let (stream, options) =
+        (db.stream("order-1").await.unwrap(), SubscribeOptions::new().prefix("order-"));
+    let mut subscription = db.subscribe_with("all", &[], options).await.unwrap();
+    let round = async || {
+        let version = db.append(&stream, "paid").await.unwrap().version;
+        while subscription.next_batch().await.unwrap().version < version {}
+        subscription.checkpoint(version).await.unwrap();
+    };
+    let round_ms = median_ms(round).await;
+    db.unsubscribe("all", &Vec::from_iter(subscription.streams())).await.unwrap();
+    round_ms
 }
 
 /// The time from a kill to the next commit, and the node's memory then.
