@@ -19,15 +19,12 @@ use bytes::Bytes;
 use rkyv::rancor::{Error, Source};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::extension::{self, Extension, Tag};
 use super::slots::{Placement, Slot, SlotId};
 use crate::{Endpoint, Epoch, NodeId, StreamId};
 
 /// The maximum number of proxies in an epoch, and of resolvers.
 pub const ROLE_COUNT_MAX: u8 = 64;
-
-/// Begins the five bytes that add `min_replicas`. Without them the encoding ends in an `Option<u32>`, which
-/// has 0 or 1 in this place, so earlier releases refuse the trailer instead of ignoring it.
-const MIN_REPLICAS_TAG: u8 = 2;
 
 /// The settings that were changed while the cluster ran. The default is a cluster as its file describes it.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
@@ -51,9 +48,12 @@ pub struct Configuration {
     pub resolver_count: Option<u8>,
     /// A checksum of the cluster file's values at the last change, to detect later edits of the file.
     pub file_checksum: Option<u32>,
-    /// No commit is acknowledged on fewer replicas (I20). It follows the frozen encoding as a trailer.
+    /// No commit is acknowledged on fewer replicas (I20).
     #[rkyv(with = rkyv::with::Skip)]
     pub min_replicas: Option<u8>,
+    /// The fields of later releases.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(crate) unknown: Extension,
 }
 
 /// A move to another placement.
@@ -119,6 +119,7 @@ impl Configuration {
         resolver_count: None,
         file_checksum: None,
         min_replicas: None,
+        unknown: Extension::new(),
     };
 
     /// The minimum in force at this replication: at most the replication, and 1 without the setting.
@@ -206,11 +207,19 @@ impl Configuration {
 
     /// The bytes that follow a message body or a register value.
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes");
-        if let Some(min_replicas) = self.min_replicas {
-            bytes.extend_from_slice(&[MIN_REPLICAS_TAG, min_replicas, 0, 0, 0]);
-        }
-        Bytes::copy_from_slice(&bytes)
+        let mut bytes = rkyv::to_bytes::<Error>(self).expect("plain data encodes").to_vec();
+        self.extension().append_to(&mut bytes);
+        bytes.into()
+    }
+
+    /// The highest value that a field of the extension requires, or `base` without any.
+    pub(crate) fn requires(&self, base: u16, of_tag: fn(Tag) -> u16) -> u16 {
+        self.extension().tags().map(of_tag).fold(base, u16::max)
+    }
+
+    /// The fields that the frozen encoding skips.
+    fn extension(&self) -> Extension {
+        self.unknown.clone().with_number(extension::MIN_REPLICAS, self.min_replicas.map(u32::from))
     }
 
     /// Empty input decodes to the default.
@@ -218,11 +227,12 @@ impl Configuration {
         if bytes.is_empty() {
             return Ok(Self::DEFAULT);
         }
-        let (bytes, min_replicas) = match bytes {
-            [rest @ .., MIN_REPLICAS_TAG, min_replicas, 0, 0, 0] => (rest, Some(*min_replicas)),
-            _ => (bytes, None),
-        };
-        let configuration = Self { min_replicas, ..rkyv::from_bytes::<Self, Error>(bytes)? };
+        let (bytes, mut unknown) =
+            Extension::split(bytes).map_err(|why| Error::new(std::io::Error::other(why)))?;
+        let min_replicas = unknown.take_number(extension::MIN_REPLICAS);
+        let min_replicas = min_replicas.map(u8::try_from).transpose().map_err(Error::new)?;
+        let configuration =
+            Self { min_replicas, unknown, ..rkyv::from_bytes::<Self, Error>(bytes)? };
         let mut counts = [configuration.proxy_count, configuration.resolver_count].into_iter();
         let is_valid = counts.all(|count| (1..=ROLE_COUNT_MAX).contains(&count.unwrap_or(1)))
             && min_replicas != Some(0)

@@ -116,7 +116,7 @@ impl SlotMap {
 
     /// Replaces the configuration.
     pub fn configure(&mut self, configuration: Configuration) {
-        let protocol = if configuration.min_replicas.is_some() { 4 } else { 3 };
+        let protocol = configuration.requires(3, |tag| tag.protocol);
         let is_default = configuration == Configuration::DEFAULT;
         self.1 = (!is_default).then(|| (Arc::new(configuration), protocol));
     }

@@ -2,6 +2,7 @@
 
 pub mod configuration;
 pub mod connectivity;
+mod extension;
 pub mod joined;
 pub mod membership;
 pub mod placement;

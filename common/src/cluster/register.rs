@@ -118,8 +118,8 @@ const MAGIC: [u8; 4] = *b"MRRG";
 const FORMAT: u16 = 4;
 /// Written only if there is a configuration, so that earlier releases read the other values.
 const FORMAT_WITH_CONFIGURATION: u16 = 5;
-/// Written only if the configuration has `min_replicas`.
-const FORMAT_WITH_MIN_REPLICAS: u16 = 6;
+/// Each field of the configuration's extension has a lowest format.
+const FORMAT_MAX: u16 = 7;
 const HEADER_BYTES: usize = 12;
 
 impl RegisterState {
@@ -149,17 +149,15 @@ impl RegisterState {
         Some(Placement::of(&self.membership.seats, &self.placed(), replication))
     }
 
-    /// The bytes: `MRRG`, u16 format, u16 zero, u32 crc32c of the rest, then the rkyv body. In formats 5
-    /// and 6 the body is followed by the rkyv configuration and its length as a u32.
+    /// The bytes: `MRRG`, u16 format, u16 zero, u32 crc32c of the rest, then the rkyv body. From format 5
+    /// on the body is followed by the rkyv configuration and its length as a u32.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut body = rkyv::to_bytes::<rkyv::rancor::Error>(self).expect("plain data encodes");
         let configuration = self.membership.seats.encode_configuration();
-        let format = match self.membership.seats.configuration().min_replicas {
-            Some(_) => FORMAT_WITH_MIN_REPLICAS,
-            None if configuration.is_empty() => FORMAT,
-            None => FORMAT_WITH_CONFIGURATION,
-        };
+        let base = if configuration.is_empty() { FORMAT } else { FORMAT_WITH_CONFIGURATION };
+        let format =
+            self.membership.seats.configuration().requires(base, |tag| tag.register_format);
         if !configuration.is_empty() {
             let length = u32::try_from(configuration.len()).expect("a few kilobytes");
             body.extend_from_slice(&configuration);
@@ -179,7 +177,7 @@ impl RegisterState {
     pub fn has_newer_format(bytes: &[u8]) -> bool {
         bytes.split_at_checked(HEADER_BYTES).is_some_and(|(head, body)| {
             head[..4] == MAGIC
-                && u16::from_le_bytes([head[4], head[5]]) > FORMAT_WITH_MIN_REPLICAS
+                && u16::from_le_bytes([head[4], head[5]]) > FORMAT_MAX
                 && head[8..] == crc32c::crc32c(body).to_le_bytes()
         })
     }
@@ -196,9 +194,9 @@ impl RegisterState {
             return Err("not a Millrace register".to_owned());
         }
         let format = u16::from_le_bytes([bytes[4], bytes[5]]);
-        if !(FORMAT..=FORMAT_WITH_MIN_REPLICAS).contains(&format) {
+        if !(FORMAT..=FORMAT_MAX).contains(&format) {
             return Err(format!(
-                "register format {format}; this build knows {FORMAT} to {FORMAT_WITH_MIN_REPLICAS}"
+                "register format {format}; this build knows {FORMAT} to {FORMAT_MAX}"
             ));
         }
         let body = &bytes[HEADER_BYTES..];
