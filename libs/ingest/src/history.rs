@@ -1,19 +1,23 @@
 //! The facts about a capture's source that outgrow its position, in the stream `ingest/SOURCE/__history`.
 //!
 //! A fact is appended in the commit of a position, and never changes. The stream is created for the first.
+//! Its retention policy drops the oldest facts. All that they could have said is then assumed.
 
 use anyhow::{Context, Result};
 use client::Transaction;
 use client::async_client::Client;
 use common::record::Record;
+use common::retention::Policy;
 use common::{Code, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::position::{Gap, position_stream};
 use crate::retry::{client_code, retry};
-use crate::streams::{ensure_internal, scan};
+use crate::streams::{ensure_internal, scan, trimmed_through};
 
 const FORMAT: u32 = 1;
+/// Room for about 50,000 facts.
+const POLICY: Policy = Policy { age_ms: 0, bytes: 8 << 20 };
 pub(crate) const HISTORY_SUFFIX: &str = "/__history";
 
 /// The versions after the first, through the second.
@@ -27,11 +31,13 @@ pub(crate) enum Fact {
     Idle(Period),
 }
 
-/// The stored facts, each kind in order.
+/// The stored facts, the gaps in order.
 #[derive(Default)]
 pub(crate) struct Recorded {
     pub(crate) gaps: Vec<Gap>,
     pub(crate) idle: Vec<Period>,
+    /// The facts that were written through this version are gone.
+    pub(crate) trimmed_through: Version,
 }
 
 pub(crate) struct History<'a> {
@@ -76,7 +82,7 @@ impl<'a> History<'a> {
         for fact in std::mem::take(&mut self.unwritten) {
             let stream = match self.stream {
                 Some(stream) => stream,
-                None => match ensure_internal(self.client, &self.name).await {
+                None => match self.ensure_stream().await {
                     Err(error) if self.is_unavailable(&error) => return Ok(()),
                     ensured => *self.stream.insert(ensured?),
                 },
@@ -86,6 +92,12 @@ impl<'a> History<'a> {
             commit.record(stream, &record);
         }
         Ok(())
+    }
+
+    async fn ensure_stream(&self) -> Result<StreamId> {
+        let stream = ensure_internal(self.client, &self.name).await?;
+        retry(|| async { Ok(self.client.handle().set_policy(stream, POLICY).await?) }).await?;
+        Ok(stream)
     }
 
     async fn read(&self) -> Result<Recorded> {
@@ -101,6 +113,8 @@ impl<'a> History<'a> {
             Ok(())
         })
         .await?;
+        recorded.trimmed_through = trimmed_through(self.client, stream).await?;
+        recorded.idle.push((0, recorded.trimmed_through.0));
         Ok(recorded)
     }
 

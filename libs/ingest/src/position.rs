@@ -32,6 +32,9 @@ pub(crate) const STREAM_PREFIX: &str = "ingest/";
 /// them were not ingested.
 pub(crate) type Gap = (Lsn, Lsn);
 
+/// Begins the gap that stands for all those that the history has dropped.
+pub(crate) const FORGOTTEN: Lsn = Lsn(0);
+
 /// The name of the stream that stores a source's position.
 #[must_use]
 pub fn position_stream(source: &str) -> String {

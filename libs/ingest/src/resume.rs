@@ -15,7 +15,7 @@ use common::{Code, Refusal};
 use crate::change::UpstreamTransaction;
 use crate::fingerprint::fingerprint;
 use crate::lsn::Lsn;
-use crate::position::{FORMAT, Gap, Position};
+use crate::position::{FORGOTTEN, FORMAT, Gap, Position};
 
 /// How many transactions back a repeat is recognized in a capture with xids but no LSNs.
 pub(crate) const REPEAT_WINDOW_MAX: usize = 1 << 18;
@@ -178,6 +178,12 @@ impl Resume {
         let Some((from, to)) = gap.filter(|_| !transaction.changes.is_empty()) else {
             return Ok(());
         };
+        if from == FORGOTTEN {
+            let cause = format!(
+                "the source no longer knows whether it has ingested the transaction at LSN {lsn}"
+            );
+            return Err(mismatch(&cause, &format!("Leave out the files that begin before {to}")));
+        }
         let cause = format!(
             "the transaction at LSN {lsn} was never ingested, because the source went from {from} to {to}"
         );

@@ -142,6 +142,21 @@ fn a_file_that_was_left_out_is_refused_after_any_number_of_others() {
 }
 
 #[test]
+fn input_that_precedes_a_trimmed_history_is_refused_and_later_input_is_not() {
+    let harness = Harness::start();
+    let files = Vec::from_iter((1..=31).map(|n| harness.file(&format!("{n}.jsonl"), capture([n]))));
+    assert_committed(harness.ingest("s", &[&files[..1], &files[2..20]].concat()), 19);
+    harness.with_client(async |client| {
+        let history = client.find_stream("ingest/s/__history").await.unwrap().unwrap();
+        assert_eq!(client.handle().retention(history).await.unwrap().policy.bytes, 8 << 20);
+        client.handle().trim_up_to(history, client.read_version().await.unwrap()).await.unwrap();
+    });
+    assert_committed(harness.ingest("s", &files[11..30]), 10);
+    assert_refused(harness.ingest("s", &files[1..]), 1, "no longer knows");
+    assert_committed(harness.ingest("s", &files[11..]), 1);
+}
+
+#[test]
 fn a_capture_may_gain_lsns() {
     let harness = Harness::start();
     assert_committed(harness.ingest_text("resumed", xids(&[1, 2])), 2);
