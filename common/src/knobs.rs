@@ -282,6 +282,8 @@ knobs! {
     ["Client"]
     /// Streams from which a subscription pulls and checkpoints only those with new records.
     sparse_streams_min = 256, 1 => 32;
+    /// Size of the retention ledger, in records, above which a client looks up cursors at a node.
+    ledger_records_max = 4096, 0 => 16;
 
     ["Retention"]
     /// Deleted streams whose names a node keeps in memory. A client that asks about earlier ones reads the
@@ -290,8 +292,11 @@ knobs! {
     /// Time without a checkpoint after which a consumer that holds records of that age is reported as
     /// abandoned; 0 reports none.
     abandoned_after_ms = 86_400_000, 1000 => 1000;
-    /// Time without a checkpoint after which an abandoned consumer loses its cursors; 0 keeps them.
+    /// Time without a checkpoint after which an abandoned consumer loses its cursors, but not before
+    /// `abandoned_after_ms`; 0 keeps them.
     abandoned_expiry_ms = 0, 0 => 0;
+    /// Trims in the first response to a log server that catches up. It doubles while more are left.
+    copied_trims_min = 8192, 1 => 2;
 }
 
 impl Knobs {
@@ -320,6 +325,7 @@ impl Knobs {
             client_backoff_ms_max: 100,
             catalog_wait_ms: 100,
             sparse_streams_min: 4,
+            ledger_records_max: 4,
             deleted_streams_max: 2,
             mend_retry_ms: 100,
             mend_wait_ms: 100,

@@ -71,6 +71,10 @@ pub mod internal {
     pub use crate::data::catalog::new_stream::{NewStream, skipping_ids, skips_ids};
     pub use crate::data::catalog::replica::CatalogReplica;
     pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
+    pub use crate::data::retention::history::History;
+    pub use crate::data::retention::replica::LedgerReplica;
     pub use crate::data::retention::tags::{CursorTags, SubscriptionId, is_last_floor, last_floor};
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
+    pub use crate::message::copy::TrimStamp;
+    pub use crate::message::ledger::{ConsumerCursors, LEDGER_STREAMS_MAX, LedgerScope};
 }

@@ -43,7 +43,8 @@ pub const ARCHIVE_PROTOCOL: u16 = 9;
 /// The first version whose nodes serve lookups in the catalog, and whose proxies assign stream ids.
 #[doc(hidden)]
 pub const CATALOG_PROTOCOL: u16 = 10;
-/// The first version whose nodes serve subscriptions by prefix.
+/// The first version whose nodes serve subscriptions by prefix and lookups in the ledger, and copy trims in
+/// pages.
 #[doc(hidden)]
 pub const PREFIX_PROTOCOL: u16 = 11;
 /// The lowest protocol version that this build can speak.
@@ -630,6 +631,23 @@ mod tests {
             "01000000000000000200000000000000bdffffff03000000"
         );
         check_frozen(170, read.into(), frozen);
+    }
+
+    #[test]
+    fn the_bytes_of_ledger_lookups_are_frozen() {
+        use crate::internal::{ConsumerCursors, LedgerScope};
+        use crate::message::{LedgerExcerpt, ReadLedger};
+        let (request, version) = (RequestId(1), Version(2));
+        let scope = LedgerScope::streams([StreamId(17)]).with_consumer("a", ConsumerCursors::All);
+        let frozen = concat!(
+            "110000000000000001000000000000000200000000000000e8ffffff01000000",
+            "0161ffffffffffffff01"
+        );
+        check_frozen(182, ReadLedger { request, at_least: version, scope }.into(), frozen);
+        let excerpt =
+            LedgerExcerpt { request, through: version, cursor_count: 3, records: vec![4] };
+        let frozen = "04010000000000000002000000000000000300000000000000e7ffffff01000000";
+        check_frozen(183, excerpt.into(), frozen);
     }
 
     #[test]

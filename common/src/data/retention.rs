@@ -41,7 +41,9 @@
 //! A consumer writes `renewed` as 0, and its lease starts at the record's commit time. When an entry is
 //! rewritten so that its old record can be trimmed, the new record carries the original time.
 
+pub(crate) mod history;
 mod ledger;
+pub(crate) mod replica;
 pub(crate) mod tags;
 
 use std::collections::BTreeMap;
@@ -64,8 +66,11 @@ const BEGINS: u8 = 2;
 const CHECKPOINT_BIT: u64 = 1 << 63;
 /// The maximum number of cursors of one stream.
 pub const CURSORS_OF_STREAM_MAX: usize = 256;
-/// The maximum number of entries in the ledger.
+/// The number of entries in the ledger from which clients of 0.3.0 and earlier create no cursor.
 pub const ENTRIES_MAX: usize = 1 << 20;
+/// The maximum number of cursors in the ledger.
+#[doc(hidden)]
+pub const CURSORS_MAX: usize = 1 << 23;
 /// The number of changes in one transaction that every release accepts.
 pub const CHANGES_MAX: usize = 256;
 /// The maximum number of changes in one transaction: two cursors for each stream of a subscription.

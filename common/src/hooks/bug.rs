@@ -178,6 +178,7 @@ bugs! {
     EvictedUnverified "E10" "A log server evicts blocks whose object is lost or damaged." ["I23"],
     LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["workload"],
     ChangesUntracked "C02" "A log server reports no changes from before it began to track them." ["I26"],
+    TrimPagesUnfinished "C03" "A source sends blocks before the last page of its trims." ["I13" "halted"],
 }
 
 /// The set of active injected bugs.

@@ -325,6 +325,10 @@ marks! {
     CatalogLookup "node.catalog_lookup" Common,
     /// A restarted node continued its catalog from a snapshot.
     CatalogSnapshotUsed "node.catalog_snapshot_used" Common,
+    /// A client looked up retention entries at a node.
+    LedgerLookup "client.ledger_lookup" Common,
+    /// A copy's response had no room for all new trims.
+    TrimsPaged "log.trims_paged" Common,
     /// A restart took a block of idempotency ids from a segment's copy.
     IdsFromCopy "logserver.ids_from_copy" Common,
 }

@@ -3,8 +3,8 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::EpochPlan;
 use super::client::{PulledBlock, PulledVersion};
+use super::{EpochPlan, Message, MoveCopy};
 use crate::archive::Eviction;
 use crate::membership::SlotMap;
 use crate::{Epoch, NodeId, Offset, Payload, StreamId, Version};
@@ -126,4 +126,69 @@ pub struct CopiedTrim {
     pub through: Version,
     /// The offset of the first record that is left, or that will come next.
     pub first_offset: Offset,
+}
+
+/// Orders the changes of a log server's trims and evictions, within one incarnation.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Archive,
+    Serialize,
+    Deserialize,
+)]
+pub struct TrimStamp(pub u64);
+
+/// A [`SizedCopy`] or a [`MoveCopy`] whose response has a limited number of trims (protocol 11).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct PagedCopy {
+    /// The request. Its `wants_all_trims` is for a source of an earlier release.
+    pub sized: SizedCopy,
+    /// Whether it is for the streams that the requester gains.
+    pub is_move: bool,
+    /// The requester has this source's trims and evictions through this stamp.
+    pub trims_after: TrimStamp,
+    /// The most streams whose trims the response considers.
+    pub trims_max: u64,
+}
+
+/// The response to a [`PagedCopy`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct CopiedPage {
+    /// It has no versions while there are more trims.
+    pub copied: Copied,
+    /// Those above the request's `after`.
+    pub evictions: Vec<Eviction>,
+    /// The trims and evictions are complete through this stamp.
+    pub trims_through: TrimStamp,
+    /// Whether there are later ones.
+    pub has_more_trims: bool,
+}
+
+impl PagedCopy {
+    /// The request for a source of an earlier release.
+    #[must_use]
+    pub fn without_pages(self) -> Message {
+        if self.is_move { MoveCopy::new(self.sized).into() } else { self.sized.into() }
+    }
+}
+
+impl CopiedPage {
+    /// Any response to a copy request, or else the message itself.
+    #[expect(clippy::result_large_err, reason = "the message is only passed on")]
+    pub fn from_message(message: Message) -> Result<Self, Message> {
+        let (copied, evictions) = match message {
+            Message::CopiedPage(page) => return Ok(*page),
+            Message::Copied(copied) => (*copied, Vec::new()),
+            Message::CopiedWithEvictions(of) => (of.copied, of.evictions),
+            other => return Err(other),
+        };
+        Ok(Self { copied, evictions, trims_through: TrimStamp(0), has_more_trims: false })
+    }
 }

@@ -9,6 +9,7 @@
 //! client  --Pull, Trim, Describe--> log --Pulling, Pulled, Trimmed, Described--> client
 //! client  --Locate, FindId--> log --Located, IdFound--> client
 //! leader  --CatchUp--> absent log server      --CaughtUp--> leader
+//! absent  --PagedCopy--> log server           --CopiedPage--> absent
 //! absent  --Copy, SizedCopy--> log server     --Copied--> absent
 //! leader  --MovePoll--> log server            --MoveReport--> leader
 //! log     --MoveCopy--> log server            --Copied--> log
@@ -21,6 +22,7 @@
 //! client  --ChangeMember, Configure--> leader --MemberChanged--> client
 //! client  --ReadRows--> node                  --Rows--> client
 //! client  --ReadCatalog--> node               --CatalogExcerpt--> client
+//! client  --ReadLedger--> node                --LedgerExcerpt--> client
 //! client  --FindChanges--> log server         --Changes--> client
 //! new node --Join--> leader                   --Joined--> new node
 //! leader  --Members--> node
@@ -39,9 +41,10 @@ pub(crate) mod catalog;
 mod changes;
 mod client;
 mod configure;
-mod copy;
+pub(crate) mod copy;
 mod damage;
 mod downgrade;
+pub(crate) mod ledger;
 mod link;
 mod moves;
 mod payload;
@@ -65,7 +68,11 @@ pub use client::{
 };
 pub use configure::{Configure, Degraded, DegradedReason};
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, Copy, SizedCopy};
+#[doc(hidden)]
+pub use copy::{CopiedPage, PagedCopy};
 pub use damage::{LockSource, LogDamaged};
+#[doc(hidden)]
+pub use ledger::{LedgerExcerpt, ReadLedger};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
 pub use moves::{MoveCopy, MovePoll, MoveReport};
 pub use pipeline::{
@@ -248,6 +255,10 @@ messages! {
     171 CatalogExcerpt Pull boxed,
     180 FindChanges Pull boxed,
     181 Changes Pull,
+    182 ReadLedger Pull boxed,
+    183 LedgerExcerpt Pull boxed,
+    184 PagedCopy Pull boxed,
+    185 CopiedPage Pull boxed,
 }
 
 impl Message {
@@ -269,6 +280,7 @@ impl Message {
             Self::Rows(reply) => reply.request,
             Self::CatalogExcerpt(reply) => reply.request,
             Self::Changes(reply) => reply.request,
+            Self::LedgerExcerpt(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

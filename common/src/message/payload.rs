@@ -19,6 +19,7 @@ impl Message {
             Self::Pulled(body) => body.payload.clone(),
             Self::Copied(body) => body.payload.clone(),
             Self::CopiedWithEvictions(body) => body.copied.payload.clone(),
+            Self::CopiedPage(body) => body.copied.payload.clone(),
             Self::FetchedBlock(body) => body.payload.clone(),
             // The bodies with a `SlotMap` are frozen, so the configuration is the payload.
             Self::Recruit(body) => body.plan.seats.encode_configuration().into(),
@@ -27,6 +28,7 @@ impl Message {
             Self::Copy(body) => body.seats.encode_configuration().into(),
             Self::SizedCopy(body) => body.copy.seats.encode_configuration().into(),
             Self::MoveCopy(body) => body.sized.copy.seats.encode_configuration().into(),
+            Self::PagedCopy(body) => body.sized.copy.seats.encode_configuration().into(),
             Self::ClusterView(body) => body.seats.encode_configuration().into(),
             Self::Pull(body) => {
                 body.filter.time_range.map(|range| range.encode().into()).unwrap_or_default()
@@ -47,6 +49,7 @@ impl Message {
             Self::Pulled(body) => body.payload = payload.into(),
             Self::Copied(body) => body.payload = payload.into(),
             Self::CopiedWithEvictions(body) => body.copied.payload = payload.into(),
+            Self::CopiedPage(body) => body.copied.payload = payload.into(),
             Self::FetchedBlock(body) => body.payload = payload.into(),
             Self::Recruit(body) => body.plan.seats.configure(configuration()?),
             Self::Serve(body) => body.plan.seats.configure(configuration()?),
@@ -54,6 +57,7 @@ impl Message {
             Self::Copy(body) => body.seats.configure(configuration()?),
             Self::SizedCopy(body) => body.copy.seats.configure(configuration()?),
             Self::MoveCopy(body) => body.sized.copy.seats.configure(configuration()?),
+            Self::PagedCopy(body) => body.sized.copy.seats.configure(configuration()?),
             Self::ClusterView(body) => body.seats.configure(configuration()?),
             Self::Pull(body) => body.filter.time_range = TimeRange::decode(&payload),
             Self::Configure(_) if payload.len() > 1 => {
@@ -68,6 +72,9 @@ impl Message {
 
     /// Whether the body has checksums that cover the whole payload, which the receiver must verify.
     pub(crate) const fn has_checksums(&self) -> bool {
-        matches!(self, Self::Pulled(_) | Self::Copied(_) | Self::CopiedWithEvictions(_))
+        matches!(
+            self,
+            Self::Pulled(_) | Self::Copied(_) | Self::CopiedWithEvictions(_) | Self::CopiedPage(_)
+        )
     }
 }

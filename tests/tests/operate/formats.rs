@@ -20,6 +20,7 @@ const REGISTER_6: &[u8] = include_bytes!("../../data/formats/register-6");
 const FRAMES_4: &[u8] = include_bytes!("../../data/formats/protocol-4");
 const FRAMES_8: &[u8] = include_bytes!("../../data/formats/protocol-8");
 const FRAMES_9: &[u8] = include_bytes!("../../data/formats/protocol-9");
+const FRAMES_11: &[u8] = include_bytes!("../../data/formats/protocol-11");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -114,6 +115,35 @@ fn the_frame_of_protocol_9_is_frozen() {
     };
     let written = frames([CopiedWithEvictions::new(copied, vec![eviction]).into()], 9);
     assert_eq!(written, FRAMES_9);
+}
+
+#[test]
+fn the_frames_of_paged_copies_are_frozen() {
+    use common::internal::TrimStamp;
+    use common::message::{CopiedPage, CopiedTrim, PagedCopy};
+    let sized = SizedCopy::new(copy(slots_with_minimum()), 4096);
+    let copied = Copied {
+        round: 1,
+        after: Version(5),
+        through: Version(5),
+        is_all: false,
+        is_damaged: false,
+        trims: vec![CopiedTrim {
+            stream: StreamId(17),
+            through: Version(4),
+            first_offset: Offset(2),
+        }],
+        versions: Vec::new(),
+        blocks: Vec::new(),
+        payload: common::Payload::new(),
+    };
+    let evictions = vec![Eviction::empty(StreamId(17), Offset(2))];
+    let messages = [
+        PagedCopy { sized, is_move: true, trims_after: TrimStamp(7), trims_max: 8 }.into(),
+        CopiedPage { copied, evictions, trims_through: TrimStamp(9), has_more_trims: true }.into(),
+    ];
+    let written = frames(messages, 11);
+    assert_eq!(written, FRAMES_11);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

@@ -83,6 +83,14 @@ impl Catalog {
         remaining
     }
 
+    /// The streams that record cursors, each with as much of its consumer's name as fits.
+    #[doc(hidden)]
+    pub fn last_cursor_streams(&self) -> impl Iterator<Item = (&str, StreamId)> {
+        self.with_prefix(PREFIX).filter_map(|(name, _)| {
+            Some((name[PREFIX.len()..].split_once('/')?.1, self.find_internal(name)?))
+        })
+    }
+
     /// The cursors of `consumer` that purges have recorded.
     pub fn recorded_cursors(&self, consumer: &str) -> impl Iterator<Item = LastCursor> {
         self.with_prefix(PREFIX).filter_map(move |(name, _)| {

@@ -30,6 +30,14 @@ pub struct CatalogReplica {
     pub(super) forgotten_through: Version,
 }
 
+impl core::ops::Deref for CatalogReplica {
+    type Target = Catalog;
+
+    fn deref(&self) -> &Catalog {
+        &self.catalog
+    }
+}
+
 impl CatalogReplica {
     /// Applies a committed record of `version`, and returns it decoded.
     pub fn apply(&mut self, version: Version, record: &Record) -> Result<Entry, Refusal> {

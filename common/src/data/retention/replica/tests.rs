@@ -1,12 +1,16 @@
 //! Tests of the ledger.
 
+use super::super::Ledger;
+use super::super::history::VERSIONS_COUNTED_MAX;
 use super::super::tags::SubscriptionId;
 use super::super::tests::{S, cursor};
 use super::*;
+use crate::Prng;
+use crate::message::ledger::{ConsumerCursors, LedgerScope};
 
 #[test]
 fn a_cursor_inherits_while_its_record_and_the_main_one_name_the_same_subscription() {
-    let (mut ledger, main) = (Ledger::default(), StreamId(30));
+    let (mut ledger, main) = (LedgerReplica::default(), StreamId(30));
     let tags = |began, inherits| CursorTags {
         subscription: Some(SubscriptionId {
             main,
@@ -32,7 +36,7 @@ fn a_cursor_inherits_while_its_record_and_the_main_one_name_the_same_subscriptio
         (Change::drop_cursor(main, "a").to_record(), Some(20), 2),
         (Change::drop_cursor(S, "a").to_record(), None, 1),
     ]) {
-        ledger.apply_record(Version(version), WallTime(1), &record).unwrap();
+        ledger.apply(Version(version), WallTime(1), &record).unwrap();
         let found = ledger.inherited(S).cursors.get("a").map(|of| of.through.0);
         assert_eq!((found, ledger.cursor_count()), (expected, count), "v{version}");
         assert_eq!(
@@ -61,15 +65,16 @@ fn a_lease_begins_with_the_commit_and_outlives_a_copy_of_the_record() {
 
 #[test]
 fn who_never_tidies_counts_in_bounded_memory() {
-    let mut ledger = Ledger::default();
+    let mut ledger = LedgerReplica::default();
     let count = 3 * VERSIONS_COUNTED_MAX as u64;
     for version in 1..=count {
-        ledger.apply(Version(version), WallTime(1), Change::cursor(S, "a", cursor(version)));
-        assert!(ledger.records.len() <= VERSIONS_COUNTED_MAX);
+        let record = Change::cursor(S, "a", cursor(version)).to_record();
+        ledger.apply(Version(version), WallTime(1), &record).unwrap();
+        assert!(ledger.history.counts.len() <= VERSIONS_COUNTED_MAX);
     }
-    assert_eq!(ledger.stale_count(), count - 1);
-    ledger.forget_through(Version(count));
-    assert!((1..100).contains(&ledger.record_count), "{} are left", ledger.record_count);
+    assert_eq!(ledger.history.stale_count(), count - 1);
+    ledger.history.forget_through(Version(count));
+    assert!(ledger.history.stale_count() < 99, "{:?}", ledger.history);
 }
 
 #[test]
@@ -97,9 +102,49 @@ fn what_is_written_again_lets_the_old_records_go() {
 
 #[test]
 fn the_last_floor_of_a_stream_leaves_no_entry() {
-    let (mut ledger, floor) = (Ledger::default(), Change::floor(S, Version(5)).to_record());
-    ledger.apply_record(Version(10), WallTime(1), &floor).unwrap();
-    ledger.apply_record(Version(11), WallTime(1), &super::super::tags::last_floor(floor)).unwrap();
-    assert_eq!((ledger.iter().count(), ledger.entry_count(), ledger.stale_count()), (0, 0, 2));
-    assert_eq!(ledger.settled_through(Version(30)), Version(30));
+    let (mut ledger, floor) = (LedgerReplica::default(), Change::floor(S, Version(5)).to_record());
+    ledger.apply(Version(10), WallTime(1), &floor).unwrap();
+    ledger.apply(Version(11), WallTime(1), &super::super::tags::last_floor(floor)).unwrap();
+    let history = &ledger.history;
+    assert_eq!((ledger.streams().len(), history.entry_count(), history.stale_count()), (0, 0, 2));
+    assert_eq!(history.settled_through(Version(30)), Version(30));
+}
+
+#[test]
+fn excerpts_counts_and_changes_agree_with_the_whole_ledger() {
+    let (mut ledger, mut rng) = (LedgerReplica::default(), Prng::new(1));
+    let any_stream = |rng: &mut Prng| StreamId(16 + rng.below(6));
+    assert_eq!(ledger.take_changed(), None);
+    for version in (1..5000).map(Version) {
+        let (stream, name) = (any_stream(&mut rng), *rng.pick(&["a", "b"]));
+        let main = StreamId(16 + rng.below(2));
+        let id = SubscriptionId { main, has_prefix: true, selection: 0, began: Version(1) };
+        let subscription = (rng.below(4) > 0).then_some(id);
+        let tags = CursorTags { subscription, inherits: rng.below(2) > 0, is_after_trim: false };
+        let new = Cursor { lease_ms: rng.below(2), ..cursor(rng.below(100)) };
+        let record = match rng.below(7) {
+            0..3 => tags.add_to(Change::cursor(stream, name, new).to_record()),
+            3..5 => Change::drop_cursor(stream, name).to_record(),
+            5 => Change::floor(stream, version).to_record(),
+            _ => Change::policy(stream, Policy { age_ms: rng.below(2), bytes: 0 }).to_record(),
+        };
+        ledger.apply(version, WallTime(version.0), &record).unwrap();
+        assert_eq!(ledger.take_changed(), Some([stream].into()));
+        let all = Vec::from_iter(ledger.streams().into_iter().map(|id| ledger.stored(id)));
+        let held = all.iter().filter(|of| !of.cursors.is_empty() || !of.policy.is_none());
+        let leased = all.iter().flat_map(|of| of.cursors.values()).filter(|of| of.lease_ms > 0);
+        assert_eq!((ledger.held_count(), ledger.leased().count()), (held.count(), leased.count()));
+
+        let served = |scope| ledger.excerpt(&scope, version).unwrap().to_ledger().unwrap();
+        let stream = any_stream(&mut rng);
+        let view = |of: &LedgerReplica| {
+            let has_others = of.separate_streams_of(name).any(|other| other != stream);
+            let own = (of.stored(stream), of.inherited(stream), of.tags(stream, name));
+            (own, has_others, of.main_of_last(stream, name), of.cursor_count())
+        };
+        let positions = |of: &LedgerReplica| of.positions([name], &BTreeSet::new());
+        let scope = LedgerScope::streams([stream]).with_consumer(name, ConsumerCursors::Sample);
+        assert_eq!(view(&served(scope)), view(&ledger), "{version}");
+        assert_eq!(positions(&served(LedgerScope::consumer(name))), positions(&ledger));
+    }
 }
