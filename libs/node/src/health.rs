@@ -104,8 +104,8 @@ impl Node {
         let Envelope { from, to, epoch, message } = envelope;
         let is_old = || self.detector.as_ref().is_some_and(|of| of.is_unmonitored(to.node));
         match message {
-            Message::SizedCopy(sized) if is_old() => {
-                Envelope { from, to, epoch, message: sized.copy.into() }
+            Message::PagedCopy(paged) if !paged.is_move && is_old() => {
+                Envelope { from, to, epoch, message: paged.sized.copy.into() }
             }
             Message::CommitProbe(probe) if is_old() => {
                 Envelope { from: to, to: from, epoch, message: probe.reply().into() }

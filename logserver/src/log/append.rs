@@ -288,7 +288,7 @@ impl Appender {
         assert!(frame.version > self.last, "I1: {} after {}", frame.version, self.last);
         let blocks = frame.blocks.iter();
         let bases: Vec<Offset> = blocks
-            .map(|entry| store.assign(entry.block.stream, entry.block.record_count))
+            .map(|entry| store.assign(entry.block.stream, frame.version, entry.block.record_count))
             .collect();
         frame.bases.clone_from(&bases);
         self.last = frame.version;

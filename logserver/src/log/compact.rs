@@ -134,6 +134,7 @@ impl Log {
         let period = Duration::from_millis(cx.knobs.condense_ms.max(1));
         cx.arm_after(LogTimer::Compact.key(), period);
         self.files.remove_surplus_spare(cx, &mut self.io, period * SURPLUS_PATIENCE);
+        self.store.cache_live_bytes();
         let before = core::mem::take(&mut self.compactor.thin);
         let files = self.store.segments().starting_at(SegmentId::ZERO);
         let eligible = files.filter(|(id, segment)| self.store.is_eligible(cx, *id, segment));

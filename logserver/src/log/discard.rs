@@ -170,6 +170,13 @@ impl Log {
     fn reset(&mut self, phase: Phase) {
         let mut io = core::mem::take(&mut self.io);
         io.take_events();
-        *self = Self { phase, io, may_rebuild: self.may_rebuild, ..Self::new(self.store.node()) };
+        let store = self.store.successor();
+        *self = Self {
+            phase,
+            io,
+            store,
+            may_rebuild: self.may_rebuild,
+            ..Self::new(self.store.node())
+        };
     }
 }

@@ -23,6 +23,7 @@ use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
 
 use common::disk::{File, PAGE_BYTES, padded};
+use common::internal::TrimStamp;
 use common::{Offset, SegmentId, StreamId, Version, WallTime};
 
 use super::Edition;
@@ -129,6 +130,8 @@ pub(crate) struct Stream {
     /// The offset after the last trimmed record.
     trimmed_offset: Offset,
     last_gone: Version,
+    /// Of the last change of its trim or eviction, also in a history.
+    trim_stamp: TrimStamp,
 }
 
 /// The totals of a stream's blocks that are indexed on disk.
@@ -154,12 +157,23 @@ pub(crate) struct Index {
     on_disk_count: u64,
     /// No stream is trimmed through a later version.
     newest_trim: Version,
+    /// No block has a later version, not even one that waits for `insert`.
+    newest_block: Version,
+    last_trim_stamp: TrimStamp,
+    /// How often the start of a stream has moved.
+    trim_count: u64,
 }
 
 impl Index {
-    /// Assigns the stream's next `record_count` offsets, and returns the first.
-    pub(crate) fn assign(&mut self, stream: StreamId, record_count: u32) -> Offset {
+    /// Assigns the stream's next `record_count` offsets to a block of `version`, and returns the first.
+    pub(crate) fn assign(
+        &mut self,
+        stream: StreamId,
+        version: Version,
+        record_count: u32,
+    ) -> Offset {
         assert!(record_count > 0, "a block of {stream} has records");
+        self.newest_block = self.newest_block.max(version);
         let entry = self.streams.entry(stream).or_default();
         let base = entry.next_offset;
         entry.next_offset = base.plus(u64::from(record_count));
@@ -184,6 +198,7 @@ impl Index {
             entry.next_offset
         );
         self.resident_count += 1;
+        self.newest_block = self.newest_block.max(block.version);
         entry.push(block)
     }
 
@@ -206,6 +221,7 @@ impl Index {
         }
         entry.next_offset = block.end_offset();
         self.resident_count += 1;
+        self.newest_block = self.newest_block.max(block.version);
         Ok(Some(entry.push(block)))
     }
 
@@ -233,6 +249,7 @@ impl Index {
             return Err(NotDense { stream, version, expected, found });
         }
         entry.next_offset = summary.end_offset;
+        self.newest_block = self.newest_block.max(summary.last);
         self.on_disk_count += summary.entries.len() as u64;
         Ok(Some(entry.add_on_disk(summary)))
     }
@@ -246,6 +263,29 @@ impl Index {
         entry.next_offset = trim.first_offset;
         entry.last_gone = trim.last_gone;
         self.newest_trim = self.newest_trim.max(trim.through);
+        self.trim_count += 1;
+        self.stamp_trim(trim.stream);
+    }
+
+    /// Lets followers learn that the stream's trim or eviction has changed.
+    pub(crate) fn stamp_trim(&mut self, stream: StreamId) {
+        if let Some(entry) = self.streams.get_mut(&stream) {
+            self.last_trim_stamp.0 += 1;
+            entry.trim_stamp = self.last_trim_stamp;
+        }
+    }
+
+    pub(crate) const fn last_trim_stamp(&self) -> TrimStamp {
+        self.last_trim_stamp
+    }
+
+    pub(crate) const fn trim_count(&self) -> u64 {
+        self.trim_count
+    }
+
+    /// An empty index. Its stamps follow those of this one, which a follower may remember.
+    pub(crate) fn successor(&self) -> Self {
+        Self { last_trim_stamp: self.last_trim_stamp, ..Self::default() }
     }
 
     /// Starts a stream anew after `start`. It must have no live block.
@@ -276,6 +316,7 @@ impl Index {
             last = Some((block.version, block.end_offset()));
         }
         entry.bytes -= bytes;
+        entry.free_if_empty();
         self.resident_count -= count as u64;
         let Some(last) = last else { return 0 };
         assert_eq!(
@@ -375,6 +416,7 @@ impl Index {
                 left(block.segment);
             }
         }
+        entry.free_if_empty();
         let next = entry.blocks.front().map(|block| block.base_offset);
         let is_all_here = first_offset <= entry.next_offset;
         assert!(
@@ -388,6 +430,7 @@ impl Index {
         entry.trimmed_through = entry.trimmed_through.max(through);
         entry.trimmed_offset = first_offset;
         self.newest_trim = self.newest_trim.max(through);
+        self.trim_count += 1;
         if !is_all_here {
             entry.next_offset = first_offset;
         }
@@ -396,6 +439,11 @@ impl Index {
     /// Removes all blocks above `version`, and frees their offsets. Calls `left` whenever a segment loses its
     /// last block of a stream. No accepted block may still be waiting for `insert`.
     pub(crate) fn drop_above(&mut self, version: Version, mut left: impl FnMut(SegmentId)) {
+        // Commits wait for this at each epoch, and most epochs drop nothing.
+        if self.newest_block <= version {
+            return;
+        }
+        self.newest_block = version;
         for (stream, entry) in &mut self.streams {
             while let Some(block) = entry.blocks.pop_back_if(|block| block.version > version) {
                 entry.bytes -= u64::from(block.bytes);
@@ -479,6 +527,8 @@ impl Index {
                 at = block.end_offset();
                 after = block.version;
             }
+            let last = entry.blocks.back().map_or(entry.on_disk.last, |block| block.version);
+            assert!(last <= self.newest_block, "{stream}: {last} is above {}", self.newest_block);
             assert!(at <= entry.next_offset, "I12: {stream} has {at} of {}", entry.next_offset);
             let bytes: u64 = entry.blocks.iter().map(|block| u64::from(block.bytes)).sum();
             assert_eq!(bytes, entry.bytes, "{stream} counts its bytes");
@@ -506,9 +556,19 @@ impl Stream {
         let after = before.map_or(self.trimmed_through.max(self.on_disk.last), |(last, _)| last);
         assert!(block.version > after, "a stream's blocks ascend: {after} -> {}", block.version);
         self.bytes += u64::from(block.bytes);
+        if self.blocks.capacity() == 0 {
+            // Of very many streams, most have one block in memory.
+            self.blocks.reserve_exact(1);
+        }
         self.blocks.push_back(block);
         let is_first = before.is_none_or(|(_, segment)| segment != block.segment);
         if is_first { IsFirst::Yes } else { IsFirst::No }
+    }
+
+    fn free_if_empty(&mut self) {
+        if self.blocks.is_empty() {
+            self.blocks = VecDeque::new();
+        }
     }
 
     fn add_on_disk(&mut self, summary: &StreamSummary) -> u64 {
@@ -585,6 +645,10 @@ impl Stream {
         self.trimmed_through
     }
 
+    pub(crate) const fn trim_stamp(&self) -> TrimStamp {
+        self.trim_stamp
+    }
+
     /// Its trim, as the meta stores it.
     pub(crate) const fn start(&self, stream: StreamId) -> StreamTrim {
         let (through, first_offset) = (self.trimmed_through, self.trimmed_offset);
@@ -639,151 +703,4 @@ impl Stream {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const S: StreamId = StreamId(17);
-
-    fn block(version: u64, base: u64, record_count: u32) -> BlockRef {
-        BlockRef {
-            version: Version(version),
-            commit_time: WallTime(0),
-            base_offset: Offset(base),
-            record_count,
-            bytes: 10,
-            checksum: 0,
-            segment: SegmentId(1),
-            at: 4096,
-            edition: Edition::FIRST,
-        }
-    }
-
-    fn three_blocks() -> Index {
-        let mut index = Index::default();
-        for (version, count) in [(10, 2), (20, 3), (30, 1)] {
-            let base = index.assign(S, count);
-            let is_first = index.insert(S, block(version, base.0, count));
-            assert_eq!(is_first == IsFirst::Yes, version == 10);
-        }
-        index
-    }
-
-    fn trim(through: u64, first_offset: u64) -> StreamTrim {
-        let (through, first_offset) = (Version(through), Offset(first_offset));
-        StreamTrim { stream: S, through, first_offset, last_gone: through }
-    }
-
-    /// The first segment's summary of the three blocks.
-    fn summary() -> StreamSummary {
-        StreamSummary {
-            stream: S,
-            entries: 0..3,
-            last: Version(30),
-            base_offset: Offset(0),
-            end_offset: Offset(6),
-            bytes: 30,
-        }
-    }
-
-    #[test]
-    fn trims_keep_the_offsets_running() {
-        let mut index = three_blocks();
-        assert_eq!(index.first_offset_after_trim(S, Version(25)), Offset(5));
-        let mut left = Vec::new();
-        index.trim(S, Version(25), Offset(5), |segment| left.push(segment.0));
-        index.check();
-        assert_eq!((left.len(), index.stream(S).unwrap().first_offset()), (0, Offset(5)));
-        index.trim(S, Version(100), Offset(6), |segment| left.push(segment.0));
-        assert_eq!((left, index.assign(S, 4)), (vec![1], Offset(6)));
-        assert_eq!(index.stream(S).unwrap().last_gone(), Version(30));
-        index.trim(S, Version(200), Offset(6), |segment| panic!("nothing is left in {segment}"));
-        assert_eq!(index.stream(S).unwrap().last_gone(), Version(30), "nothing more went");
-    }
-
-    #[test]
-    fn what_is_dropped_gives_its_offsets_back() {
-        let mut index = three_blocks();
-        index.drop_above(Version(15), |segment| panic!("there is more in {segment}"));
-        index.check();
-        assert_eq!(index.assign(S, 1), Offset(2));
-    }
-
-    #[test]
-    fn a_hole_is_found_when_blocks_are_restored() {
-        let mut index = Index::default();
-        index.restore_trim(&trim(5, 4));
-        assert_eq!(index.restore(S, block(5, 0, 4)), Ok(None));
-        assert_eq!(index.restore(S, block(10, 4, 2)), Ok(Some(IsFirst::Yes)));
-        let error = index.restore(S, block(20, 7, 1)).unwrap_err();
-        assert_eq!((error.expected, error.found), (Offset(6), Offset(7)));
-    }
-
-    #[test]
-    fn a_hole_is_found_when_summaries_are_restored() {
-        let next = StreamSummary { last: Version(50), base_offset: Offset(6), ..summary() };
-        let next = StreamSummary { end_offset: Offset(9), ..next };
-        for (through, first) in [(0, 0), (10, 2), (25, 5)] {
-            let mut index = Index::default();
-            index.restore_trim(&trim(through, first));
-            assert!(matches!(index.restore_summary(&summary()), Ok(Some(_))));
-            assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
-            assert_eq!((index.block_count(), index.assign(S, 1)), (6, Offset(9)));
-        }
-        let mut index = Index::default();
-        let error = index.restore_summary(&next).unwrap_err();
-        assert_eq!((error.expected, error.found), (Offset(0), Offset(6)));
-        index.restore_trim(&trim(30, 6));
-        assert_eq!(index.restore_summary(&summary()), Ok(None), "all of it is trimmed");
-        assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
-    }
-
-    #[test]
-    fn a_summary_that_does_not_advance_its_stream_is_refused() {
-        let mut index = Index::default();
-        assert!(matches!(index.restore_summary(&summary()), Ok(Some(_))));
-        for (last, end) in [(30, 9), (50, 6)] {
-            let (last, end_offset) = (Version(last), Offset(end));
-            let next = StreamSummary { last, base_offset: Offset(6), end_offset, ..summary() };
-            assert!(index.restore_summary(&next).is_err(), "{next:?}");
-        }
-    }
-
-    #[test]
-    fn what_is_on_disk_leaves_memory_and_is_trimmed_by_summaries() {
-        let mut index = three_blocks();
-        let base = index.assign(S, 1);
-        let more = BlockRef { segment: SegmentId(2), ..block(40, base.0, 1) };
-        assert_eq!(index.insert(S, more), IsFirst::Yes);
-        index.trim(S, Version(10), Offset(2), |segment| panic!("there is more in {segment}"));
-        assert_eq!(index.file(SegmentId(1), &summary()), 20);
-        index.check();
-        assert_eq!((index.resident_count(), index.block_count()), (1, 4));
-        assert_eq!(index.stream(S).unwrap().bytes(), 30, "a third of the stream summary is gone");
-        index.trim(S, Version(15), Offset(2), |segment| panic!("there is more in {segment}"));
-        assert_eq!(index.stream(S).unwrap().last_gone(), Version(10), "nothing more went");
-        index.trim(S, Version(25), Offset(5), |segment| panic!("{segment} is indexed on disk"));
-        assert_eq!(
-            index.stream(S).unwrap().last_gone(),
-            Version(25),
-            "of the segments indexed on disk"
-        );
-        assert_eq!(index.trim_on_disk(&summary(), Offset(2), Offset(6)), 20);
-        index.trim(S, Version(35), Offset(6), |segment| {
-            panic!("{segment} has more, or is indexed on disk")
-        });
-        index.check();
-        assert_eq!((index.block_count(), index.stream(S).unwrap().bytes()), (1, 10));
-    }
-
-    #[test]
-    fn ranges_are_exclusive_below_and_inclusive_above() {
-        let index = three_blocks();
-        let stream = index.stream(S).unwrap();
-        let after: Vec<u64> = stream.after(Version(10)).map(|block| block.version.0).collect();
-        assert_eq!(after, [20, 30]);
-        assert_eq!(stream.last_through(Version(20)), Some((Version(20), Offset(5))));
-        assert_eq!(stream.last_through(Version(9)), None);
-        assert_eq!(index.resident(S, Version(20)).unwrap().base_offset, Offset(2));
-        assert_eq!(index.resident(S, Version(21)), None);
-    }
-}
+mod tests;

@@ -59,6 +59,8 @@ pub(super) struct Segment {
     pub(super) live_streams: u64,
     /// The estimated bytes of its live blocks. Set once it is indexed on disk.
     pub(super) live_bytes: u64,
+    /// The same while it is sealed but indexed in memory. With the `trim_count` for which it holds.
+    pub(super) cached_live_bytes: Option<(u64, u64)>,
     /// The `live_bytes` after its last compaction, or the file's length if it was never compacted.
     pub(super) kept_bytes: u64,
     pub(super) edition: Edition,
@@ -124,6 +126,7 @@ impl Segment {
             block_count: 0,
             live_streams: 0,
             live_bytes: 0,
+            cached_live_bytes: None,
             kept_bytes: file_bytes,
             edition: Edition::FIRST,
             readers: 0,

@@ -338,7 +338,7 @@ impl LogServer {
         };
         // A returning server begins the epoch at its last certain version (see `catch_up`), and copies the
         // rest.
-        self.copying.stop();
+        self.copying.stop_for_recruitment(self.log.last());
         let is_returning = plan.returning.contains(&cx.me.node);
         let begin = match self.epochs.locked_end(plan.epoch) {
             _ if !is_returning => plan.recovery_version,

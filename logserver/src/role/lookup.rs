@@ -20,8 +20,7 @@ use super::ids::Asked;
 use super::pull::READING_WITH_ARCHIVE_MAX;
 use super::pull::evicted::ArchivedPart;
 use super::repair::block::fetch_damaged;
-use super::repair::copy::copy_damaged;
-use super::repair::follower::Selection;
+use super::repair::copy::{CopyRequest, copy_damaged};
 use super::{LogServer, request_of};
 use crate::log::store::disk_index::Missing;
 use crate::log::{Log, LookupId};
@@ -183,27 +182,10 @@ impl LogServer {
     /// Fails the suspended work: an index page is corrupt, and so are the frames needed to rebuild it.
     fn do_without(&mut self, cx: &mut Cx<'_>, then: Then, segment: SegmentId, what: &str) {
         let (to, request) = match then {
-            Then::Hear { from, epoch, message } => match *message {
-                Message::SizedCopy(sized) => {
-                    return copy_damaged(
-                        cx,
-                        &self.log,
-                        from,
-                        epoch,
-                        (&sized.copy, Selection::Assigned),
-                    );
-                }
-                Message::MoveCopy(asked) => {
-                    return copy_damaged(
-                        cx,
-                        &self.log,
-                        from,
-                        epoch,
-                        (&asked.sized.copy, Selection::Gained),
-                    );
-                }
-                Message::FetchBlock(fetch) => return fetch_damaged(cx, from, epoch, fetch),
-                message => (from, request_of(&message)),
+            Then::Hear { from, epoch, message } => match CopyRequest::from_message(*message) {
+                Ok(request) => return copy_damaged(cx, &self.log, from, epoch, &request),
+                Err(Message::FetchBlock(fetch)) => return fetch_damaged(cx, from, epoch, fetch),
+                Err(message) => (from, request_of(&message)),
             },
             Then::Pull { from, pull } | Then::Complete { from, pull, .. } => {
                 (from, Some(pull.request))

@@ -7,7 +7,7 @@
 //! leader      CatchUp                  repair::catch_up   an absent server copies missed versions
 //! leader      CatchUp                  repair::rebuild    a damaged or obsolete log discards data first
 //! leader      MovePoll                 repair::moves      copies the streams that move here
-//! log server  Copy, MoveCopy           repair::copy       serves another server's catch-up or move
+//! log server  PagedCopy, Copy          repair::copy       serves another server's catch-up or move
 //! log server  FetchBlock               repair::block      repairs a corrupt block from another replica
 //! log server  Described                repair::trim_sync  adopts other replicas' trims after a restart
 //! client      Pull                     pull               whole versions through the served limit, filtered
@@ -63,7 +63,7 @@ pub use status::{LogStatus, Standing};
 
 use std::time::Duration;
 
-use common::message::{CopiedWithEvictions, LogState, Message, Refused, SizedCopy};
+use common::message::{CopiedPage, LogState, Message, Refused};
 use common::{Code, Cx, Endpoint, Epoch, Event, NodeId, Note, Refusal, RequestId, Role, Version};
 
 use crate::log::{Log, LogEvent};
@@ -75,9 +75,8 @@ use ids::Ids;
 use lookup::IndexLookups;
 use pull::Pulls;
 use repair::block::Repairs;
-use repair::copy::Copies;
+use repair::copy::{Copies, CopyRequest};
 use repair::copying::{Copying, Task};
-use repair::follower::Selection;
 use repair::moves::Moves;
 use repair::scrub::Scrub;
 use repair::trim_sync::TrimSync;
@@ -273,25 +272,7 @@ impl LogServer {
             }
             Message::Lock(lock) => self.handle_lock(cx, from, epoch, lock),
             Message::CatchUp(catch_up) => self.handle_catch_up(cx, from, epoch, *catch_up),
-            Message::Copy(copy) => {
-                self.handle_copy(cx, from, epoch, (&copy, Selection::Assigned), u64::MAX)
-            }
-            Message::SizedCopy(sized) => self.handle_copy(
-                cx,
-                from,
-                epoch,
-                (&sized.copy, Selection::Assigned),
-                sized.bytes_max,
-            ),
-            Message::MoveCopy(asked) => {
-                let SizedCopy { copy, bytes_max, .. } = &asked.sized;
-                self.handle_copy(cx, from, epoch, (copy, Selection::Gained), *bytes_max)
-            }
             Message::MovePoll(poll) => self.handle_move_poll(cx, from, epoch, &poll),
-            Message::Copied(copied) => {
-                self.route_copied(cx, from, epoch, CopiedWithEvictions::new(*copied, Vec::new()))
-            }
-            Message::CopiedWithEvictions(copied) => self.route_copied(cx, from, epoch, *copied),
             Message::PullProbeReply(reply) => {
                 self.copying.handle_probe_reply(cx, &self.epochs, from, reply)
             }
@@ -311,30 +292,22 @@ impl LogServer {
                 self.epochs.handle_lock_refused(cx, epoch, refused.refusal)
             }
             Message::Refused(_) => {}
-            other => {
-                let code = Code::NotHere;
-                self.epochs.refuse(
-                    cx,
-                    from,
-                    RequestId::ZERO,
-                    code,
-                    format!("no {} here", other.name()),
-                );
-            }
+            other => match CopyRequest::from_message(other).map_err(CopiedPage::from_message) {
+                Ok(request) => self.handle_copy(cx, from, epoch, request),
+                Err(Ok(page)) => self.route_copied(cx, from, epoch, page),
+                Err(Err(other)) => {
+                    let detail = format!("no {} here", other.name());
+                    self.epochs.refuse(cx, from, RequestId::ZERO, Code::NotHere, detail);
+                }
+            },
         }
     }
 
-    fn route_copied(
-        &mut self,
-        cx: &mut Cx<'_>,
-        from: Endpoint,
-        epoch: Epoch,
-        copied: CopiedWithEvictions,
-    ) {
+    fn route_copied(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, copied: CopiedPage) {
         match self.copying.task() {
             Task::Idle => {}
             Task::CatchUp(_) => self.handle_copied(cx, from, epoch, copied),
-            Task::Rebuild(_) => self.handle_dry_copy(cx, from, epoch, copied.copied),
+            Task::Rebuild(_) => self.handle_dry_copy(cx, from, epoch, copied),
             Task::SuffixCheck(_) => self.copying.handle_suffix_copied(cx, from, epoch, copied),
             Task::Move(_) => self.handle_history_copied(cx, from, epoch, copied),
         }

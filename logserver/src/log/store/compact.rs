@@ -40,6 +40,21 @@ impl Store {
         if self.is_indexed_on_disk(id) {
             return segment.live_bytes;
         }
+        let cached = segment.cached_live_bytes.filter(|(then, _)| *then == self.index.trim_count());
+        cached.map_or_else(|| self.count_live_bytes(id, segment), |(_, bytes)| bytes)
+    }
+
+    /// Spares an idle log the lookup of each stream in the sealed segments that are indexed in memory.
+    pub(in crate::log) fn cache_live_bytes(&mut self) {
+        let in_memory = self.segments.log.range(self.on_disk.0.plus(1)..);
+        let sealed = in_memory.filter(|(_, segment)| segment.seal == Seal::Sealed);
+        let counts = Vec::from_iter(sealed.map(|(id, of)| (*id, self.live_bytes_in(*id, of))));
+        for (id, bytes) in counts {
+            self.segment_mut(id).cached_live_bytes = Some((self.index.trim_count(), bytes));
+        }
+    }
+
+    pub(super) fn count_live_bytes(&self, id: SegmentId, segment: &Segment) -> u64 {
         let summaries = segment.segment_index.iter().flat_map(|index| index.contents.summaries());
         let live = summaries.filter(|summary| summary.last > self.live_after(id, summary.stream));
         live.filter_map(|summary| {

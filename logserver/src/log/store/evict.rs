@@ -137,7 +137,9 @@ impl Store {
         let start =
             self.oldest_part(stream).map_or(StreamTrim::none(stream), |of| of.start(stream));
         self.evictions.evict(start, eviction);
-        self.free(stream, eviction.last, eviction.end_offset)
+        let is_freed = self.free(stream, eviction.last, eviction.end_offset);
+        self.index.stamp_trim(stream);
+        is_freed
     }
 
     /// What is evicted of a stream, with its bytes counted from the trim on.

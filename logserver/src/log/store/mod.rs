@@ -58,6 +58,11 @@ impl Store {
         Self { node, may_recycle: true, ..Self::default() }
     }
 
+    /// An empty store for the same node.
+    pub(super) fn successor(&self) -> Self {
+        Self { index: self.index.successor(), ..Self::new(self.node) }
+    }
+
     /// Adds a segment or a history file.
     pub(super) fn add_segment(&mut self, id: SegmentId, segment: Segment) {
         let SegmentMap { log, history, .. } = &mut self.segments;
@@ -98,8 +103,13 @@ impl Store {
     }
 
     /// Assigns the stream's next offsets, and returns the first.
-    pub(super) fn assign(&mut self, stream: StreamId, record_count: u32) -> Offset {
-        self.index.assign(stream, record_count)
+    pub(super) fn assign(
+        &mut self,
+        stream: StreamId,
+        version: Version,
+        record_count: u32,
+    ) -> Offset {
+        self.index.assign(stream, version, record_count)
     }
 
     /// Indexes and caches the blocks of a new frame, from file offset `at`. Returns where they end.
@@ -206,6 +216,10 @@ impl Store {
                 None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),
             };
             assert_eq!(live as u64, segment.live_streams, "{id} counts its live streams");
+            if segment.segment_index.is_some() && !self.is_indexed_on_disk(*id) {
+                let bytes = self.count_live_bytes(*id, segment);
+                assert_eq!(self.live_bytes_in(*id, segment), bytes, "{id} knows its live bytes");
+            }
         }
     }
 

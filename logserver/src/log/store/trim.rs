@@ -22,6 +22,7 @@ impl Store {
         }
         self.evictions.trim(stream, through, first_offset);
         self.free(stream, through, first_offset);
+        self.index.stamp_trim(stream);
         true
     }
 

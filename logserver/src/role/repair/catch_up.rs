@@ -45,8 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::connectivity::Connectivity;
 use common::message::{
-    CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, EpochPlan, LogState, PushBlock,
-    Recruited, Refused,
+    CatchUp, CaughtUp, Copied, CopiedPage, CopiedTrim, EpochPlan, LogState, PushBlock, Recruited,
+    Refused,
 };
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, LogBug, Mark, NodeId, Note, Offset, Refusal, RequestId,
@@ -186,7 +186,7 @@ impl LogServer {
         }
         let (last, at) = (self.log.last(), follower.at);
         assert!(last <= at && self.log.durable() == last, "{last} is here, {at} was copied");
-        let has_asked = follower.rounds > 0 || cx.has_bug(InjectedBug::ReturnUnasked);
+        let has_asked = follower.has_all_trims() || cx.has_bug(InjectedBug::ReturnUnasked);
         match &follower.aim {
             // While following, the whole log is certain, and it is durable here. So it may be served.
             Aim::Live => self.log.raise_known_committed(last),
@@ -250,7 +250,7 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: CopiedWithEvictions,
+        copied: CopiedPage,
     ) {
         let follower =
             self.copying.follower_mut().filter(|follower| !follower.is_over(self.epochs.locked()));
@@ -379,13 +379,11 @@ impl LogServer {
         let at = self.log.last();
         assert!(at <= plan.recovery_version, "I9: {at} is certain, RV {}", plan.recovery_version);
         let aim = Aim::Return(Box::new(plan.clone()), askers);
-        self.copying.start(Task::CatchUp(Follower::new(
-            &plan,
-            cx.me.node,
-            aim,
-            at,
-            self.epochs.locked(),
-        )));
+        let mut follower = Follower::new(&plan, cx.me.node, aim, at, self.epochs.locked());
+        if let Some(earlier) = self.copying.take_stopped(at) {
+            follower.keep_trims_of(*earlier);
+        }
+        self.copying.start(Task::CatchUp(follower));
     }
 }
 
@@ -397,6 +395,7 @@ impl Copying {
         follower.at = log.last();
         follower.not_before = cx.now.plus(FULL_REST);
         (follower.rounds, follower.is_near) = (0, false);
+        follower.forget_trims();
     }
 
     /// Whether a return to `epoch` is in progress. If so, `from` also gets the response when it ends.

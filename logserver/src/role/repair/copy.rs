@@ -8,32 +8,47 @@
 //!                             whole versions above `after` --> Copied, from the tail or from disk
 //! ```
 //!
-//! Evicted blocks are not copied. The requester adopts their eviction instead.
+//! Evicted blocks are not copied. The requester adopts their eviction instead. Trims and evictions come in
+//! pages, in the order of their last change, and blocks only with the last page.
 //!
 //! A served version is either committed (I11), or at or below the recovery version of the requester's plan.
 //! In the second case, a leader has chosen that recovery version, and this server has all versions through
 //! it. If that epoch is abandoned, the requester drops those versions again (see `catch_up`).
 
+pub(super) mod share;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use common::archive::Eviction;
-use common::message::{Copied, CopiedTrim, CopiedWithEvictions, Copy, SizedCopy};
+use common::internal::TrimStamp;
+use common::message::{Copied, CopiedPage, CopiedWithEvictions, Copy, PagedCopy, SizedCopy};
 use common::{
-    Code, Cx, Endpoint, Epoch, InjectedBug, NodeId, RequestId, StreamId, Version, placement,
+    Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Message, NodeId, RequestId, StreamId, Version,
 };
 
+use self::share::{ShareCache, TrimPage};
 use super::block::Finder;
 use super::follower::Selection;
 use super::rebuild::report_damage;
-use crate::format::meta::{RELEASED, StreamTrim};
 use crate::log::{Log, ReadFailure, ReadId};
 use crate::role::LogServer;
 use crate::role::pull::gather::{Gathered, Room, gather, has_in_tail, join};
 
 /// The maximum number of copies that read from disk at once. Further requests are dropped and retried.
 const COPIES_READING_MAX: usize = 8;
+/// So many trims and evictions fit a frame beside the blocks.
+const TRIMS_MAX: u64 = 1 << 16;
+
+/// A copy request of any release.
+#[derive(Clone, Debug)]
+pub(in crate::role) struct CopyRequest {
+    copy: Copy,
+    selection: Selection,
+    bytes_max: u64,
+    /// `None` if the requester knows no pages.
+    trims_after: Option<TrimStamp>,
+    trims_max: u64,
+}
 
 /// A response whose bodies are being read from disk.
 #[derive(Clone, Debug)]
@@ -43,40 +58,89 @@ struct Reading {
     answer: Gathered,
 }
 
-/// The receiver of a response, and the evictions that it must adopt with it.
+/// The receiver of a response, and the trims and evictions that it must adopt with it.
 #[derive(Clone, Debug)]
 struct Requester {
     to: Endpoint,
     epoch: Epoch,
-    evictions: Vec<Eviction>,
-}
-
-impl Requester {
-    fn send(self, cx: &mut Cx<'_>, copied: Copied) {
-        if self.evictions.is_empty() {
-            cx.send(self.to, self.epoch, copied);
-        } else {
-            cx.send(self.to, self.epoch, CopiedWithEvictions::new(copied, self.evictions));
-        }
-    }
+    page: TrimPage,
+    knows_pages: bool,
 }
 
 /// The state of the copies that this server sends.
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Copies {
     reading: BTreeMap<ReadId, Reading>,
-    /// By requester, of one epoch. Selecting computes the replicas of every stream.
-    selected: BTreeMap<NodeId, Selected>,
+    /// By requester, for one epoch.
+    shares: (Epoch, BTreeMap<NodeId, ShareCache>),
 }
 
-/// The streams for a request, and everything that they depend on.
-#[derive(Clone, Debug)]
-struct Selected {
-    epoch: Epoch,
-    selection: Selection,
-    copy: Copy,
-    stream_count: usize,
-    streams: Arc<[StreamId]>,
+impl CopyRequest {
+    /// Returns any other message unchanged.
+    #[expect(clippy::result_large_err, reason = "the message is only passed on")]
+    pub(in crate::role) fn from_message(message: Message) -> Result<Self, Message> {
+        let (SizedCopy { copy, bytes_max, .. }, is_move, trims_after, trims_max) = match message {
+            Message::Copy(copy) => (SizedCopy::new(copy, u64::MAX), false, None, u64::MAX),
+            Message::SizedCopy(sized) => (*sized, false, None, u64::MAX),
+            Message::MoveCopy(asked) => (asked.sized, true, None, u64::MAX),
+            Message::PagedCopy(of) => {
+                (of.sized, of.is_move, Some(of.trims_after), of.trims_max.clamp(1, TRIMS_MAX))
+            }
+            other => return Err(other),
+        };
+        let selection = if is_move { Selection::Gained } else { Selection::Assigned };
+        Ok(Self { copy, selection, bytes_max, trims_after, trims_max })
+    }
+
+    fn into_message(self) -> Message {
+        let paged = PagedCopy {
+            sized: SizedCopy::new(self.copy, self.bytes_max),
+            is_move: self.selection == Selection::Gained,
+            trims_after: self.trims_after.unwrap_or_default(),
+            trims_max: self.trims_max,
+        };
+        if self.trims_after.is_some() { paged.into() } else { paged.without_pages() }
+    }
+
+    /// A response that does not advance.
+    fn nothing(&self) -> Copied {
+        Copied {
+            round: self.copy.round,
+            after: self.copy.after,
+            through: self.copy.after,
+            is_all: false,
+            is_damaged: false,
+            trims: Vec::new(),
+            versions: Vec::new(),
+            blocks: Vec::new(),
+            payload: common::Payload::new(),
+        }
+    }
+}
+
+impl Requester {
+    fn new(cx: &Cx<'_>, log: &Log, (to, epoch): (Endpoint, Epoch), request: &CopyRequest) -> Self {
+        Self {
+            to,
+            epoch,
+            page: TrimPage::new(cx, log, request),
+            knows_pages: request.trims_after.is_some(),
+        }
+    }
+
+    fn send(self, cx: &mut Cx<'_>, copied: Copied) {
+        let TrimPage { trims, evictions, through, has_more } = self.page;
+        let copied = Copied { trims, ..copied };
+        if self.knows_pages {
+            let page =
+                CopiedPage { copied, evictions, trims_through: through, has_more_trims: has_more };
+            cx.send(self.to, self.epoch, page);
+        } else if evictions.is_empty() {
+            cx.send(self.to, self.epoch, copied);
+        } else {
+            cx.send(self.to, self.epoch, CopiedWithEvictions::new(copied, evictions));
+        }
+    }
 }
 
 impl Copies {
@@ -88,36 +152,11 @@ impl Copies {
         self.reading.len()
     }
 
-    fn cached_share(
-        &mut self,
-        cx: &Cx<'_>,
-        log: &Log,
-        epoch: Epoch,
-        copy: &Copy,
-        selection: Selection,
-    ) -> Arc<[StreamId]> {
-        // A log's index never forgets a stream.
-        let stream_count = log.index().stream_count();
-        let is_valid = |of: &&Selected| {
-            let Copy { whole, others, replication, seats, .. } = &of.copy;
-            (of.epoch, of.selection, of.stream_count) == (epoch, selection, stream_count)
-                && (whole, others, *replication, seats)
-                    == (&copy.whole, &copy.others, copy.replication, &copy.seats)
-        };
-        if let Some(selected) = self.selected.get(&copy.node).filter(is_valid) {
-            return Arc::clone(&selected.streams);
+    fn share(&mut self, epoch: Epoch, requester: NodeId) -> &mut ShareCache {
+        if self.shares.0 != epoch {
+            self.shares = (epoch, BTreeMap::new());
         }
-        let streams: Arc<[StreamId]> = share(cx, log, copy, selection).into();
-        let selected = Selected {
-            epoch,
-            selection,
-            copy: copy.clone(),
-            stream_count,
-            streams: Arc::clone(&streams),
-        };
-        self.selected.retain(|_, of| of.epoch == epoch);
-        self.selected.insert(copy.node, selected);
-        streams
+        self.shares.1.entry(requester).or_default()
     }
 
     pub(in crate::role) fn check(&self) {
@@ -131,9 +170,10 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        (copy, selection): (&Copy, Selection),
-        bytes_max: u64,
+        mut request: CopyRequest,
     ) {
+        request.bytes_max = request.bytes_max.clamp(1, cx.knobs.pull_bytes_max.max(1));
+        let CopyRequest { ref copy, selection, bytes_max, .. } = request;
         // I18: this log may have stopped receiving streams that the requester expects here.
         if self.epochs.is_before_change(epoch) {
             return;
@@ -164,20 +204,20 @@ impl LogServer {
         if self.copies.reading.len() >= COPIES_READING_MAX || may_miss_a_trim || is_repeat {
             return;
         }
-        let streams = self.copies.cached_share(cx, &self.log, epoch, copy, selection);
+        let requester = Requester::new(cx, &self.log, (from, epoch), &request);
+        // I13: the blocks would have gaps that the requester could not explain yet.
+        if requester.page.has_more {
+            cx.mark(Mark::TrimsPaged);
+            return requester.send(cx, request.nothing());
+        }
+        let streams = self.copies.share(epoch, copy.node).streams(cx, &self.log, &request);
         let all = cx.has_bug(InjectedBug::CopyUncommitted);
         let through = if all { self.log.durable() } else { copy.through };
         let limit = self.log.served_limit().max(through.min(self.log.durable()));
-        let bytes_max = bytes_max.clamp(1, cx.knobs.pull_bytes_max.max(1));
         let mut answer = match gather(&self.log, &streams, copy.after, limit, bytes_max) {
             Ok(answer) => answer,
             Err(missing) => {
-                return self.suspend_request(
-                    cx,
-                    missing,
-                    (from, epoch),
-                    selection.request(SizedCopy::new(copy.clone(), bytes_max)),
-                );
+                return self.suspend_request(cx, missing, (from, epoch), request.into_message());
             }
         };
         let is_in_tail = has_in_tail(&self.log, &answer);
@@ -191,18 +231,10 @@ impl LogServer {
             answer.through
         );
         let copied = Copied {
-            round: copy.round,
-            after: copy.after,
             through: answer.through,
             is_all: answer.through >= limit,
-            is_damaged: false,
-            trims: trims_of(&self.log, &streams, copy),
-            versions: Vec::new(),
-            blocks: Vec::new(),
-            payload: common::Payload::new(),
+            ..request.nothing()
         };
-        let evictions = self.log.store().evicted_after(&streams, copy.after).copied().collect();
-        let requester = Requester { to: from, epoch, evictions };
         if is_in_tail {
             return answer_copy(cx, &self.log, requester, copied, answer, &BTreeMap::new());
         }
@@ -254,39 +286,6 @@ impl LogServer {
     }
 }
 
-/// The requester's streams for which this server is the source, in ascending order.
-fn share(cx: &Cx<'_>, log: &Log, copy: &Copy, selection: Selection) -> Vec<StreamId> {
-    let all: Vec<_> = copy.whole.iter().chain(&copy.others).copied().collect();
-    let is_asked = |stream: StreamId| {
-        let holders = placement::holders(stream, &copy.seats, &all, &[], copy.replication);
-        let Copy { seats, whole, others, replication, .. } = copy;
-        let first = placement::holders(stream, seats, whole, others, *replication);
-        let count = if cx.has_bug(InjectedBug::CopyLess) { 1 } else { holders.len() };
-        let holds = holders.iter().take(count).any(|place| all[*place] == copy.node);
-        let (configuration, slot) = (seats.configuration(), seats.slot_of(copy.node));
-        let is_selected = match (selection, &configuration.change) {
-            (Selection::Gained, Some(change)) => !holds && change.target.holds(slot, stream),
-            _ => holds || configuration.will_hold(slot, stream),
-        };
-        is_selected && first.first().is_some_and(|place| copy.whole[*place] == cx.me.node)
-    };
-    let streams = log.index().streams().map(|(stream, _)| stream);
-    streams.filter(|stream| is_asked(*stream)).collect()
-}
-
-fn trims_of(log: &Log, streams: &[StreamId], copy: &Copy) -> Vec<CopiedTrim> {
-    let after = if copy.wants_all_trims { Version::ZERO } else { copy.after };
-    let entries = streams.iter().filter_map(|stream| {
-        let StreamTrim { through, first_offset, .. } = log.store().trim_of(*stream)?;
-        (through > after && through != RELEASED).then_some(CopiedTrim {
-            stream: *stream,
-            through,
-            first_offset,
-        })
-    });
-    entries.collect()
-}
-
 /// Reports that the index of the requested versions is unreadable, so that the requester tries another
 /// replica.
 pub(in crate::role) fn copy_damaged(
@@ -294,20 +293,10 @@ pub(in crate::role) fn copy_damaged(
     log: &Log,
     to: Endpoint,
     epoch: Epoch,
-    (copy, selection): (&Copy, Selection),
+    request: &CopyRequest,
 ) {
-    let copied = Copied {
-        round: copy.round,
-        after: copy.after,
-        through: copy.after,
-        is_all: false,
-        is_damaged: true,
-        trims: trims_of(log, &share(cx, log, copy, selection), copy),
-        versions: Vec::new(),
-        blocks: Vec::new(),
-        payload: common::Payload::new(),
-    };
-    cx.send(to, epoch, copied);
+    Requester::new(cx, log, (to, epoch), request)
+        .send(cx, Copied { is_damaged: true, ..request.nothing() });
 }
 
 fn answer_copy(

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use common::connectivity::Connectivity;
 use common::message::PullProbeReply;
-use common::{Cx, Endpoint, NodeId};
+use common::{Cx, Endpoint, NodeId, Version};
 
 use super::follower::Follower;
 use super::moves::Copier;
@@ -24,6 +24,8 @@ pub(in crate::role) struct Copying {
     /// Nodes that are unreachable, or whose disk hangs.
     unusable: BTreeSet<NodeId>,
     task: Task,
+    /// The follower that a recruitment has stopped, and the end of the log then.
+    stopped: Option<(Box<Follower>, Version)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -60,10 +62,24 @@ impl Copying {
             matches!(self.task, Task::Idle) || discriminant(&self.task) == discriminant(&task);
         assert!(is_free, "{task:?} begins during {:?}", self.task);
         self.task = task;
+        self.stopped = None;
     }
 
     pub(in crate::role) fn stop(&mut self) -> Task {
+        self.stopped = None;
         core::mem::take(&mut self.task)
+    }
+
+    /// Like [`Copying::stop`], but a return need not ask again for the trims that it has adopted so far.
+    pub(in crate::role) fn stop_for_recruitment(&mut self, log_end: Version) {
+        if let Task::CatchUp(follower) = self.stop() {
+            self.stopped = Some((Box::new(follower), log_end));
+        }
+    }
+
+    /// `None` also if the log has dropped versions since.
+    pub(super) fn take_stopped(&mut self, log_end: Version) -> Option<Box<Follower>> {
+        self.stopped.take().filter(|(_, end)| *end <= log_end).map(|(follower, _)| follower)
     }
 
     pub(in crate::role) fn stop_if(&mut self, is_over: impl FnOnce(&Task) -> bool) {

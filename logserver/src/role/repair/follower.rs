@@ -17,18 +17,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use common::archive::Eviction;
 use common::configuration::{PlacementChange, Sources};
+use common::internal::TrimStamp;
 use common::membership::SlotMap;
 use common::message::{
-    Copied, CopiedWithEvictions, Copy, EpochPlan, MoveCopy, PullProbe, PullProbeReply, SizedCopy,
+    Copied, CopiedPage, Copy, EpochPlan, PagedCopy, PullProbe, PullProbeReply, SizedCopy,
 };
 use common::{
-    Cx, Endpoint, Epoch, InjectedBug, Mark, Message, NodeId, Payload, Role, StreamId, Time,
-    Version, placement,
+    Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Payload, Role, StreamId, Time, Version,
+    placement,
 };
 
+use super::trim_stamps::TrimStamps;
 use crate::timer::LogTimer;
 
-/// While following the live epoch, one round in this many requests all trims.
+/// While following the live epoch, one round in this many requests all trims of an earlier release.
 const TRIM_ROUNDS: u64 = 256;
 /// A response is overdue after this many times `copy_ms`, doubled with each repeated request.
 const PATIENCE_ROUNDS: u32 = 10;
@@ -87,6 +89,8 @@ pub(in crate::role) struct Follower {
     answers: BTreeMap<NodeId, Copied>,
     /// The furthest eviction of each stream that they leave out.
     evictions: BTreeMap<StreamId, Eviction>,
+    /// `None` in a dry run, which needs no trims.
+    stamps: Option<TrimStamps>,
     /// A source that could not read a block, and is skipped in the next round if possible.
     avoided: Option<NodeId>,
     /// Log servers that are unreachable, or whose disk hangs.
@@ -163,6 +167,7 @@ impl Follower {
             asked: Vec::new(),
             answers: BTreeMap::new(),
             evictions: BTreeMap::new(),
+            stamps: Some(TrimStamps::default()),
             avoided: None,
             unusable: BTreeSet::new(),
             trims: None,
@@ -179,6 +184,32 @@ impl Follower {
                 halvings: HALVINGS_MAX,
             },
         }
+    }
+
+    /// For a run that stores nothing.
+    pub(super) fn dry(self) -> Self {
+        Self { stamps: None, ..self }
+    }
+
+    /// Continues after the trims that an earlier follower has adopted, if its sources send the same streams.
+    /// For a move, the caller has compared the placements.
+    pub(super) fn keep_trims_of(&mut self, earlier: Self) {
+        let placement =
+            |of: &Self| (BTreeSet::from_iter(of.others.iter().copied()), of.replication);
+        let is_alike = self.selection == Selection::Gained || self.seats == earlier.seats;
+        if is_alike && earlier.is_live() && placement(self) == placement(&earlier) {
+            self.stamps = earlier.stamps;
+        }
+    }
+
+    /// For a position that has gone back: the evictions above it were left out.
+    pub(super) fn forget_trims(&mut self) {
+        self.stamps.iter_mut().for_each(|stamps| *stamps = TrimStamps::default());
+    }
+
+    /// Between rounds: whether it has every trim that its sources had in the last one.
+    pub(super) fn has_all_trims(&self) -> bool {
+        self.rounds > 0 && !self.stamps.as_ref().is_some_and(TrimStamps::has_more)
     }
 
     pub(super) const fn defer_copying(&mut self) {
@@ -233,7 +264,7 @@ impl Follower {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        CopiedWithEvictions { copied, evictions, .. }: CopiedWithEvictions,
+        CopiedPage { copied, evictions, trims_through, has_more_trims }: CopiedPage,
     ) -> Option<Round> {
         let is_asked = self.is_asking
             && epoch == self.epoch
@@ -244,6 +275,9 @@ impl Follower {
             return None;
         }
         self.transfer.received_bytes += copied.payload.len() as u64;
+        if let Some(stamps) = self.stamps.as_mut().filter(|_| trims_through > TrimStamp(0)) {
+            stamps.receive(from.node, trims_through, has_more_trims);
+        }
         self.answers.insert(from.node, copied);
         for eviction in evictions {
             let furthest = self.evictions.entry(eviction.stream).or_insert(eviction);
@@ -264,7 +298,8 @@ impl Follower {
         // The follower is near the end if the source with the lowest end has sent all that it has. A locked
         // source does not advance, however much more the others have.
         let end = answers.values().map(|copied| copied.through).min().unwrap_or(self.at);
-        self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all);
+        self.is_near = answers.values().any(|copied| copied.through == end && copied.is_all)
+            && self.has_all_trims();
         self.retain(cx, &answers, end);
         self.not_before = self.transfer.end_round(cx);
         if is_damaged_again && end == self.at && self.is_live() {
@@ -285,6 +320,7 @@ impl Follower {
         };
         assert!(through >= self.at, "{through} was copied after {}", self.at);
         self.at = through;
+        self.stamps.iter_mut().for_each(|stamps| stamps.adopt(&self.asked));
         through
     }
 
@@ -334,6 +370,7 @@ impl Follower {
         // An abandoned round delivered no trims, so it does not count for `wants_all_trims`.
         self.rounds += u64::from(!self.is_asking);
         self.round = *last_round;
+        self.stamps.iter_mut().for_each(TrimStamps::begin_round);
         let is_alike = !self.has_other_sources();
         self.answers.retain(|_, retained| is_alike && retained.after == self.at);
         (self.asked, self.is_asking) = (self.sources(), true);
@@ -360,7 +397,12 @@ impl Follower {
         };
         self.transfer.sent_at.insert(source.node, cx.now);
         let sized = SizedCopy::new(copy, self.transfer.bytes_max(cx));
-        cx.send(source, self.epoch, self.selection.request(sized));
+        let adopted = |stamps: &TrimStamps| stamps.adopted(&self.asked, source.node);
+        let trims_after = self.stamps.as_ref().map_or(TrimStamp(u64::MAX), adopted);
+        let trims_max =
+            self.stamps.as_ref().map_or(0, |of| of.page_size(cx.knobs.copied_trims_min));
+        let is_move = self.selection == Selection::Gained;
+        cx.send(source, self.epoch, PagedCopy { sized, is_move, trims_after, trims_max });
     }
 
     /// Keeps the blocks above the end of the round.
@@ -401,15 +443,6 @@ impl Follower {
             }
         }
         sources
-    }
-}
-
-impl Selection {
-    pub(super) fn request(self, sized: SizedCopy) -> Message {
-        match self {
-            Self::Assigned => sized.into(),
-            Self::Gained => MoveCopy::new(sized).into(),
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 //! - [`moves`] fetches the streams that a change of placement adds
 //! - [`copying`] holds the catch-up, rebuild or move that is running
 //! - `follower` sends the requests of a catch-up, a rebuild or a move, and collects the responses
+//! - `trim_stamps` remembers which of its sources' trims a follower has
 //! - [`rebuild`] discards damage that block repair cannot fix, so that catching up replaces it
 //! - [`trim_sync`] restores trims that a restarted replica lacks
 
@@ -18,4 +19,5 @@ pub(super) mod moves;
 pub(super) mod rebuild;
 pub(super) mod scrub;
 mod suffix_check;
+mod trim_stamps;
 pub(super) mod trim_sync;

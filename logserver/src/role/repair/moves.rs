@@ -1,7 +1,7 @@
 //! Copies the streams that a change of placement gives to this log server, while it serves its other streams.
 //!
 //! ```text
-//! leader --MovePoll--> rounds of MoveCopy to the old replicas --Copied--> history files (`log::inbound`)
+//! leader --MovePoll--> rounds of copies from the old replicas --pages--> history files (`log::inbound`)
 //!        <--MoveReport-- bytes to send, bytes received, room, near the end
 //! leader --Recruit of the switch--> rounds through RV --> attach and begin the epoch --> Recruited
 //! ```
@@ -16,9 +16,9 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use common::membership::SlotId;
-use common::message::{CopiedWithEvictions, EpochPlan, LogState, MovePoll, MoveReport};
+use common::message::{CopiedPage, EpochPlan, LogState, MovePoll, MoveReport};
 use common::placement::Placement;
-use common::{Cx, Endpoint, Epoch, LogBug, Mark, NodeId, StreamId, Time};
+use common::{Cx, Endpoint, Epoch, LogBug, Mark, NodeId, StreamId, Time, Version};
 
 use super::catch_up::merge;
 use super::copying::{Copying, Task};
@@ -131,7 +131,7 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: CopiedWithEvictions,
+        copied: CopiedPage,
     ) {
         let copier =
             self.copying.copier_mut().filter(|of| !of.follower.is_over(self.epochs.locked()));
@@ -142,7 +142,7 @@ impl LogServer {
         };
         let before = follower.at;
         let (through, rest) = (follower.advance(&answers), Duration::from_millis(cx.knobs.copy_ms));
-        if through == before {
+        if through == before && follower.has_all_trims() {
             follower.not_before = follower.not_before.max(cx.now.plus(rest));
         } else if !follower.is_live() {
             // Commits wait for the switch, so it is not throttled.
@@ -200,8 +200,12 @@ impl LogServer {
                 plan.recovery_version
             );
             let aim = Aim::Return(Box::new(plan.clone()), Vec::new());
-            (copier.follower, copier.is_paused) =
-                (Follower::of_move(plan, aim, at, self.epochs.locked()), false);
+            let new = Follower::of_move(plan, aim, at, self.epochs.locked());
+            let earlier = core::mem::replace(&mut copier.follower, new);
+            if earlier.at == at && at > Version::ZERO {
+                copier.follower.keep_trims_of(earlier);
+            }
+            copier.is_paused = false;
         }
         if cx.knobs.plants.is_active_in_log(LogBug::SwitchUnfinished) {
             (copier.follower.at, copier.follower.rounds) = (plan.recovery_version, 1);
@@ -211,7 +215,7 @@ impl LogServer {
         if follower.is_asking || self.log.is_writing_inbound() {
             return Switch::Copying;
         }
-        if follower.rounds == 0 || follower.at < plan.recovery_version {
+        if !follower.has_all_trims() || follower.at < plan.recovery_version {
             if cx.now >= follower.not_before {
                 self.copying.ask_for_history(cx, &self.log, &self.epochs);
             }

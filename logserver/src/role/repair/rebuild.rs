@@ -16,9 +16,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use common::message::{
-    CatchUp, Confirm, Copied, CopiedWithEvictions, EpochPlan, Lock, LogDamaged, Message,
-};
+use common::message::{CatchUp, Confirm, CopiedPage, EpochPlan, Lock, LogDamaged, Message};
 use common::{Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Role, SegmentId, Version};
 
 use super::catch_up::{in_epoch, is_asked_to_catch_up};
@@ -83,13 +81,14 @@ impl LogServer {
                 refuse_role(cx, from, epoch, Code::NotHere, "the log is damaged")
             }
             Message::CatchUp(catch_up) => self.begin_rebuild(cx, &in_epoch(*catch_up, epoch)),
-            Message::Copied(copied) => self.handle_dry_copy(cx, from, epoch, *copied),
-            Message::CopiedWithEvictions(of) => self.handle_dry_copy(cx, from, epoch, of.copied),
             Message::Confirmed(_) => self.handle_confirmed(cx, from, epoch),
             Message::PullProbeReply(reply) => {
                 self.copying.handle_probe_reply(cx, &self.epochs, from, reply)
             }
-            other => self.epochs.hear_while_closed(cx, from, epoch, &other),
+            other => match CopiedPage::from_message(other) {
+                Ok(page) => self.handle_dry_copy(cx, from, epoch, page),
+                Err(other) => self.epochs.hear_while_closed(cx, from, epoch, &other),
+            },
         }
     }
 
@@ -179,10 +178,9 @@ impl LogServer {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: Copied,
+        copied: CopiedPage,
     ) {
         let Some(rebuild) = self.copying.rebuild_mut() else { return };
-        let copied = CopiedWithEvictions::new(copied, Vec::new());
         let Some(Round { answers, damaged, .. }) =
             rebuild.reader.take_answer(cx, from, epoch, copied)
         else {
@@ -260,7 +258,7 @@ impl Copying {
     ) {
         let at = self.rebuild().map_or(after, |earlier| earlier.reader.at);
         self.start(Task::Rebuild(Rebuild {
-            reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch),
+            reader: Follower::new(plan, cx.me.node, Aim::Live, at, plan.epoch).dry(),
             epoch: plan.epoch,
             leader: plan.leader,
             through,

@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 
-use common::message::{CatchUp, CopiedWithEvictions};
+use common::message::{CatchUp, CopiedPage};
 use common::{Cx, Endpoint, Epoch, Version};
 
 use super::copying::{Copying, Task};
@@ -31,7 +31,7 @@ impl Copying {
             return true;
         }
         if running.is_none() {
-            let mut reader = Follower::new(plan, cx.me.node, Aim::Live, certain, plan.epoch);
+            let mut reader = Follower::new(plan, cx.me.node, Aim::Live, certain, plan.epoch).dry();
             reader.needed_through = through;
             self.stop();
             self.start(Task::SuffixCheck(reader));
@@ -46,7 +46,7 @@ impl Copying {
         cx: &mut Cx<'_>,
         from: Endpoint,
         epoch: Epoch,
-        copied: CopiedWithEvictions,
+        copied: CopiedPage,
     ) {
         let reader = self.reader_mut().expect("the check is running");
         let Some(round) = reader.take_answer(cx, from, epoch, copied) else { return };

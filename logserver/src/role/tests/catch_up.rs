@@ -60,7 +60,7 @@ fn catch_up_without_55(rig: &mut Rig) {
 
 pub(super) fn asked(rig: &mut Rig) -> Vec<Copy> {
     rig.take_sent(|message| match message {
-        Message::SizedCopy(sized) => Some(sized.copy),
+        Message::PagedCopy(paged) => Some(paged.sized.copy),
         _ => None,
     })
 }
