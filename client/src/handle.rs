@@ -8,13 +8,14 @@
 //! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future does not undo
 //! its call. Every method can fail as the [`Session`] call of the same name does.
 
+pub(crate) mod ledger;
+
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
 use common::internal::Selector;
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
-use common::retention::{Ledger, Policy, Retention};
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
@@ -32,7 +33,6 @@ macro_rules! expect_response {
         }
     };
 }
-#[cfg(feature = "face")]
 pub(crate) use expect_response;
 
 /// Sends calls to a session. Cheap to clone.
@@ -325,60 +325,6 @@ impl SessionHandle {
             )),
             committed => committed.map(drop),
         }
-    }
-
-    /// See [`Session::list_retention`].
-    pub async fn list_retention(&self) -> Result<Vec<(StreamId, Retention)>, Error> {
-        expect_response!(self.request(Session::list_retention).await?, Response::Retention)
-    }
-
-    /// One stream's cursors, policy and trim floor.
-    pub async fn retention(&self, stream: StreamId) -> Result<Retention, Error> {
-        let read = move |ledger: &Ledger| ledger.inherited(stream);
-        Ok(self.ledger(read).await?.1)
-    }
-
-    /// Takes a read version, and reads the retention ledger with every change through it.
-    #[doc(hidden)]
-    pub async fn ledger<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Ledger) -> T + Clone + Send + 'static,
-    ) -> Result<(Version, T), Error> {
-        loop {
-            let response = self.request(Session::follow_retention).await?;
-            let version = expect_response!(response, Response::ReadVersion)?;
-            let read = read.clone();
-            let found = self.with(move |session, _| session.ledger_through(version).map(read));
-            if let Some(found) = found.await? {
-                return Ok((version, found));
-            }
-        }
-    }
-
-    /// Like [`Session::set_policy`], but also for internal streams.
-    pub async fn set_policy(&self, stream: StreamId, policy: Policy) -> Result<(), Error> {
-        self.request(move |session, cx, call| session.set_policy_managed(cx, call, stream, policy))
-            .await
-            .map(drop)
-    }
-
-    /// Trims through `version`, or through the lowest cursor if that is earlier. This also trims tables
-    /// and internal streams: the caller must know that their records are no longer needed.
-    pub async fn trim_up_to(&self, stream: StreamId, version: Version) -> Result<(), Error> {
-        const TRIM_ATTEMPTS_MAX: u32 = 4;
-        let trim = |through| {
-            self.request(move |session, cx, call| session.trim_managed(cx, call, stream, through))
-        };
-        let mut through = version;
-        // A consumer may create a lower cursor between two attempts.
-        for _ in 0..TRIM_ATTEMPTS_MAX {
-            match trim(through).await {
-                Err(error) if error.code() == Code::CursorHolds => {}
-                response => return response.map(drop),
-            }
-            through = self.retention(stream).await?.allowed(Some(through));
-        }
-        Err(Error::new(Code::Conflict, format!("the cursors of {stream} keep moving back")))
     }
 
     /// See [`Session::open_puller`].

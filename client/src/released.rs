@@ -133,6 +133,7 @@ macro_rules! conversions {
                 Response::Status(json) => Answer::Status(json),
                 Response::Rows(rows) => Answer::Status(encode(Message::Rows(rows))),
                 Response::Catalog(excerpt) => Answer::Status(encode(Message::CatalogExcerpt(excerpt))),
+                Response::Ledger(excerpt) => Answer::Status(encode(Message::LedgerExcerpt(excerpt))),
             }
         }
 
@@ -165,6 +166,7 @@ fn decode(text: &str) -> Option<Response> {
     match wire::decode(&frame, FRAME_PEER, FRAME_PEER.node).ok()?.message {
         Message::Rows(rows) => Some(Response::Rows(rows)),
         Message::CatalogExcerpt(excerpt) => Some(Response::Catalog(excerpt)),
+        Message::LedgerExcerpt(excerpt) => Some(Response::Ledger(excerpt)),
         _ => None,
     }
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use common::StreamId;
 use common::catalog::PREFIX_STREAMS;
-use common::internal::{LOOKUP_STREAMS_MAX, Selector};
-use common::retention::Ledger;
+use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 
 use crate::Error;
 use crate::handle::SessionHandle;
@@ -17,7 +16,7 @@ pub async fn unseen_streams(
     streams: &[StreamId],
 ) -> Result<BTreeMap<StreamId, Vec<String>>, Error> {
     let streams = streams.to_vec();
-    let find = move |ledger: &Ledger| {
+    let find = move |ledger: &LedgerReplica| {
         Vec::from_iter(ledger.prefix_cursors().map(|(name, main, newest)| {
             let is_new = |id: &StreamId| {
                 *id > newest.unwrap_or(main).max(main)

@@ -21,7 +21,7 @@
 //! | `Locate`, `FindId` | one of them | `Located`, `IdFound` |
 //! | `FindChanges` | log servers that together hold every stream | `Changes` |
 //! | `ReadRows` | the node of one of the first two | `Rows` |
-//! | `ReadCatalog` | each connected node, from that of a proxy on | `CatalogExcerpt` |
+//! | `ReadCatalog`, `ReadLedger` | each connected node, from that of a proxy on | an excerpt |
 //! | `FindCluster`, `Status` | any connected node | `ClusterView`, `StatusReply` |
 //! | `ChangeMember`, `Configure`, `Join` | each connected node, until one leads | `MemberChanged`, `Joined` |
 //!

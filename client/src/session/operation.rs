@@ -13,7 +13,7 @@ pub(super) mod state;
 use std::collections::BTreeSet;
 
 use common::message::{Located, Message, Place};
-use common::{Code, Cx, Refusal, StreamId, Time, Version};
+use common::{Code, Cx, Mark, Refusal, StreamId, Time, Version};
 
 use self::state::{Operation, TrimWork, Work};
 use super::catalog::needs_replica;
@@ -22,6 +22,7 @@ use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
 use super::request::{DAMAGED_REPLIES_MAX, unexpected};
 use super::results::{Response, TrimState};
+use super::retention::state::Source;
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
@@ -177,15 +178,28 @@ impl Session {
         self.start_commit(cx, Owner::Operation(key), None, sealed, (deadline, began));
     }
 
-    pub(super) fn handle_operation_response(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
+    pub(super) fn handle_operation_response(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        ask: &Ask,
+        reply: Reply,
+    ) {
         let Some(operation) = self.operations.get_mut(&key) else { return };
         operation.is_asking = false;
+        let was_lookup = matches!(ask, Ask::Ledger(_));
         match (&mut operation.work, reply) {
             (_, Reply::Lost | Reply::Late) => return self.retry_operation(cx, key),
             (Work::Catalog(work), Reply::Refused(refusal))
                 if work.read_version.is_some() && needs_replica(&refusal) =>
             {
                 work.needs_replica = true;
+            }
+            (Work::Retention(work), Reply::Refused(refusal))
+                if was_lookup && needs_replica(&refusal) =>
+            {
+                work.read_version = None;
+                self.retention.source = Source::Copy;
             }
             // Another replica can answer, and the next epoch leaves the damaged one out.
             (_, Reply::Refused(refusal))
@@ -219,7 +233,11 @@ impl Session {
                     let detail = "expected a description of exactly the retention stream";
                     return self.finish_operation(key, Err(Error::new(Code::Internal, detail)));
                 };
-                self.handle_ledger_described(&state);
+                self.handle_ledger_described(cx, &state);
+            }
+            (Work::Retention(work), Reply::Message(Message::LedgerExcerpt(excerpt))) => {
+                cx.mark(Mark::LedgerLookup);
+                work.excerpt = Some(excerpt);
             }
             (Work::Describe { wait, .. }, Reply::Message(Message::Pulled(pulled))) => {
                 if pulled.through < wait.version {

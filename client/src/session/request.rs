@@ -151,8 +151,11 @@ impl Session {
                 }
                 servers.get(request.rotation % servers.len().max(1)).copied()
             }
-            Ask::Catalog(read) => {
-                let is_new = read.selectors.iter().any(Selector::is_of_protocol_11);
+            Ask::Catalog(_) | Ask::Ledger(_) => {
+                let is_new = match &request.ask {
+                    Ask::Catalog(read) => read.selectors.iter().any(Selector::is_of_protocol_11),
+                    _ => true,
+                };
                 let servers = self.cluster.catalog_servers();
                 let Some(servers) = servers.filter(|_| !is_new || self.cluster.serves_prefixes())
                 else {
@@ -182,7 +185,7 @@ impl Session {
     fn send_request(&mut self, cx: &mut Cx<'_>, key: Key, target: Endpoint) {
         let request = self.requests.get_mut(&key).expect("the caller has looked it up");
         let before = request.target.replace(target);
-        let is_lookup = matches!(request.ask, Ask::Catalog(_));
+        let is_lookup = request.ask.is_lookup();
         if before.is_none_or(|before| before != target && !is_lookup) {
             request.renew_patience(cx);
         } else {
@@ -228,7 +231,7 @@ impl Session {
             return self.retarget(cx, key, Duration::ZERO, true);
         }
         // Any node's response to a lookup will do, so a retransmission goes to the next one.
-        if request.target.is_some() && matches!(request.ask, Ask::Catalog(_)) {
+        if request.target.is_some() && request.ask.is_lookup() {
             request.rotation = request.rotation.wrapping_add(1);
         }
         self.ready.insert(Item::Request(key));
@@ -336,7 +339,7 @@ impl Session {
                 self.complete(call, result);
             }
             Owner::Commit(key) => self.handle_commit_response(cx, key, reply),
-            Owner::Operation(key) => self.handle_operation_response(cx, key, reply),
+            Owner::Operation(key) => self.handle_operation_response(cx, key, &ask, reply),
             Owner::Puller(puller, group) => self.handle_pulled(cx, puller, group, key, reply),
             Owner::Past(puller) => self.handle_past(cx, puller, reply),
             Owner::Floor => self.handle_id_read_version(cx, reply),

@@ -1,6 +1,6 @@
 //! The results of calls.
 
-use common::message::{CatalogExcerpt, ClusterView, Rows, StreamState};
+use common::message::{CatalogExcerpt, ClusterView, LedgerExcerpt, Rows, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
 
@@ -54,6 +54,7 @@ pub(crate) enum Response {
     Pulled(Pulled),
     Rows(Rows),
     Catalog(Box<CatalogExcerpt>),
+    Ledger(Box<LedgerExcerpt>),
     Trimmed(TrimState),
     /// In the requested order.
     Described(Vec<StreamState>),

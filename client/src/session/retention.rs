@@ -11,19 +11,22 @@
 //!   the lowest cursor that it has read. A trim never passes a committed floor.
 //! - The session reads the ledger from its stream's trim position. The retention enforcer periodically
 //!   rewrites the oldest entries, and trims the records that no entry needs.
+//! - Above `ledger_records_max`, a session looks up the entries of each call at a node instead.
 
 mod decide;
 pub(super) mod state;
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use common::ages::VersionAges;
-use common::message::{Place, StreamState};
-use common::retention::{CHANGES_MAX, Change, Cursor, Ledger, Policy, Subject};
-use common::{Code, Cx, Mark, StreamId, Version, WallTime};
+use common::internal::{LedgerReplica, LedgerScope};
+use common::message::{Place, ReadLedger, StreamState};
+use common::retention::{CHANGES_MAX, Change, Cursor, Policy, Subject};
+use common::{Code, Cx, Mark, RequestId, StreamId, Version, WallTime};
 
-use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Want};
+use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Source, Want};
 use super::ids::{CallId, Item, Key};
 use super::operation::state::{Operation, TrimWork, Work};
 use super::pull::state::{PullFrom, Waiter};
@@ -153,15 +156,26 @@ impl Session {
         self.retain(cx, call, StreamId::RETENTION, Want::Tidy);
     }
 
-    /// Brings the session's copy of the ledger up to date, and responds with a read version.
-    pub(crate) fn follow_retention(&mut self, cx: &mut Cx<'_>, call: CallId) {
-        self.retain(cx, call, StreamId::RETENTION, Want::Follow);
+    /// Responds with an excerpt through a read version, or else with a read version through which the
+    /// session's copy is up to date. Without a scope it is always the latter.
+    pub(crate) fn read_ledger(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        scope: Option<LedgerScope>,
+    ) {
+        self.retain(cx, call, StreamId::RETENTION, Want::Read(scope));
     }
 
-    /// `None` if a trim has overtaken the copy since [`Session::follow_retention`] responded with `version`.
-    pub(crate) fn ledger_through(&self, version: Version) -> Option<&Ledger> {
+    /// `None` if the copy was dropped since [`Session::read_ledger`] responded with `version`.
+    pub(crate) fn ledger_through(&self, version: Version) -> Option<&LedgerReplica> {
         let RetentionFollower { ledger, through, is_complete, .. } = &self.retention;
         (*is_complete && *through >= version).then_some(ledger)
+    }
+
+    /// See [`LedgerReplica::take_changed`].
+    pub(crate) fn take_ledger_changes(&mut self) -> Option<BTreeSet<StreamId>> {
+        self.retention.ledger.take_changed()
     }
 
     pub(crate) fn set_policy_managed(
@@ -195,6 +209,7 @@ impl Session {
             want,
             read_version: None,
             asked_under: 0,
+            excerpt: None,
             located: Vec::new(),
             located_for: Policy::default(),
             attempts: 0,
@@ -212,26 +227,46 @@ impl Session {
     }
 
     pub(super) fn place_retention(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let read_version = self.retention_work(key).read_version;
-        let decision = match read_version {
-            _ if !self.retention.has_begun => self.begin_ledger(),
-            None => {
-                let begun = self.retention.begun;
+        let work = self.retention_work(key);
+        let (read_version, scope) = (work.read_version, work.scope());
+        if scope.is_none() {
+            self.retention.source = Source::Copy;
+        }
+        let scope = scope.filter(|_| self.retention.source == Source::Nodes);
+        let (begun, is_served) = (self.retention.begun, scope.is_some());
+        let work = self.retention_work(key);
+        work.excerpt.take_if(|_| !is_served || read_version.is_none());
+        let served = match work.excerpt.as_ref().map(|excerpt| excerpt.to_ledger()).transpose() {
+            Ok(served) => served,
+            Err(refusal) => {
+                self.finish_operation(key, Err(refusal.into()));
+                return true;
+            }
+        };
+        let decision = match (read_version, scope) {
+            _ if !is_served && !self.retention.has_begun => self.begin_ledger(),
+            (None, _) => {
                 self.retention_work(key).asked_under = begun;
                 Decision::Ask(Ask::ReadVersion)
             }
-            Some(read_version) if self.retention.through < read_version => {
+            (Some(at_least), Some(scope)) if served.is_none() => {
+                let read = ReadLedger { request: RequestId::ZERO, at_least, scope };
+                Decision::Ask(Ask::Ledger(Box::new(read)))
+            }
+            (Some(read_version), None) if self.retention.through < read_version => {
                 self.follow_ledger(cx, read_version);
                 return true;
             }
-            Some(read_version) => self.decide(cx, key, read_version),
+            (Some(read_version), _) => self.decide(cx, key, served.as_ref(), read_version),
         };
         match decision {
             Decision::Answer(result) => self.finish_operation(key, result),
             Decision::Wait => return false,
             Decision::Locate(stream, place) => return self.place_locate(cx, key, stream, place),
             Decision::Ask(ask) => self.ask_for_operation(cx, key, ask),
-            Decision::Commit(changes, outcome) => self.commit_changes(cx, key, &changes, outcome),
+            Decision::Commit(changes, outcome) => {
+                self.commit_changes(cx, key, served.as_ref(), (&changes, outcome))
+            }
             Decision::Trim(stream, through, enforced) => {
                 let operation = self.operations.get_mut(&key).expect("it was just looked at");
                 operation.work = Work::Trim(TrimWork::new(stream, through, enforced));
@@ -251,8 +286,13 @@ impl Session {
 
     /// Starts reading the ledger at a replica's trim position. Every entry lies between that and any read
     /// version requested from now on. Earlier read versions lack this guarantee, so they are discarded.
-    pub(super) fn handle_ledger_described(&mut self, state: &StreamState) {
-        if self.retention.has_begun {
+    pub(super) fn handle_ledger_described(&mut self, cx: &Cx<'_>, state: &StreamState) {
+        if !self.retention.has_begun
+            && self.is_too_large(cx, state.next_offset.0 - state.first_offset.0)
+        {
+            self.retention.source = Source::Nodes;
+        }
+        if self.retention.has_begun || self.retention.source == Source::Nodes {
             return;
         }
         self.retention.has_begun = true;
@@ -267,18 +307,33 @@ impl Session {
         }
     }
 
-    /// Accepts a read version only if it was requested after the ledger's current start became known.
+    /// Whether lookups should replace a copy of so many records.
+    fn is_too_large(&self, cx: &Cx<'_>, record_count: u64) -> bool {
+        self.retention.source == Source::SmallCopy
+            && record_count > cx.knobs.ledger_records_max
+            && self.cluster.serves_prefixes()
+    }
+
+    /// For its own copy, it accepts a read version only if it was requested after that copy's start became
+    /// known.
     pub(super) fn handle_ledger_read_version(&mut self, key: Key, version: Version) {
         let (has_begun, begun) = (self.retention.has_begun, self.retention.begun);
+        let is_served = self.retention.source == Source::Nodes;
         let work = self.retention_work(key);
         // The located versions may belong to an older policy.
         work.located.clear();
-        if has_begun && work.asked_under == begun {
+        if is_served || (has_begun && work.asked_under == begun) {
             work.read_version = Some(version);
         }
     }
 
-    fn commit_changes(&mut self, cx: &mut Cx<'_>, key: Key, changes: &[Change], outcome: Outcome) {
+    fn commit_changes(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        served: Option<&LedgerReplica>,
+        (changes, outcome): (&[Change], Outcome),
+    ) {
         let mut transaction = Transaction::new();
         let work = self.retention_work(key);
         let read_version = work.read_version.expect("the ledger is known through it");
@@ -296,7 +351,7 @@ impl Session {
             if let Subject::Cursor(name) = &change.subject
                 && is_copy
             {
-                let mut tags = self.retention.ledger.tags(change.stream, name);
+                let mut tags = served.unwrap_or(&self.retention.ledger).tags(change.stream, name);
                 tags.is_after_trim &= is_tidy;
                 record = tags.add_to(record);
             }
@@ -360,11 +415,14 @@ impl Session {
 
     /// Records that all replicas of the stream have persisted the trim.
     pub(super) fn note_trimmed(&mut self, stream: StreamId, through: Version) {
+        if self.retention.source == Source::Nodes {
+            return;
+        }
         let known = self.retention.trimmed.entry(stream).or_default();
         *known = (*known).max(through);
         let through = *known;
         if stream == StreamId::RETENTION && through <= self.retention.through {
-            self.retention.ledger.forget_through(through);
+            self.retention.ledger.history.forget_through(through);
         }
     }
 
@@ -394,14 +452,13 @@ impl Session {
             .map(|(key, _)| *key)
             .collect();
         let Err(error) = taken else {
+            if self.is_too_large(cx, self.retention.ledger.history.entry_count() as u64) {
+                self.retention.source = Source::Nodes;
+                self.drop_ledger(cx);
+            }
             return self.ready.extend(waiting.into_iter().map(Item::Operation));
         };
-        if let Some(puller) = self.retention.puller.take() {
-            self.close_puller(cx, puller);
-        }
-        let trimmed = core::mem::take(&mut self.retention.trimmed);
-        let begun = self.retention.begun;
-        self.retention = RetentionFollower { trimmed, begun, ..RetentionFollower::default() };
+        self.drop_ledger(cx);
         for key in waiting {
             // A trim has overtaken the follower, which restarts at the new trim position.
             if error.code() == Code::Trimmed {
@@ -413,13 +470,21 @@ impl Session {
         }
     }
 
+    fn drop_ledger(&mut self, cx: &mut Cx<'_>) {
+        let RetentionFollower { source, begun, puller, trimmed, .. } =
+            core::mem::take(&mut self.retention);
+        self.retention = RetentionFollower { source, begun, trimmed, ..Default::default() };
+        if let Some(puller) = puller {
+            self.close_puller(cx, puller);
+        }
+    }
+
     fn take_changes(&mut self, pulled: &Pulled) -> Result<(), Error> {
         for batch in &pulled.batches {
             for delivered in batch.records()? {
                 let ledger = &mut self.retention.ledger;
-                let stream =
-                    ledger.apply_record(batch.version, batch.commit_time, &delivered.record)?;
-                if ledger.stream(stream).is_none() {
+                let stream = ledger.apply(batch.version, batch.commit_time, &delivered.record)?;
+                if !ledger.contains(stream) {
                     self.retention.trimmed.remove(&stream);
                 }
             }

@@ -94,8 +94,14 @@ impl Database {
             .collect())
     }
 
-    /// The former names and the ids of the deleted streams and tables under `prefix`, by id. It may leave out
-    /// those that were deleted through `version`.
+    /// The former names and the ids of the deleted streams and tables under `prefix`, by id.
+    #[doc(hidden)]
+    pub async fn deleted_with_prefix(&self, prefix: &str) -> Result<Vec<(String, StreamId)>> {
+        self.deleted_after(prefix, Version::ZERO).await
+    }
+
+    /// Like [`Database::deleted_with_prefix`], but it may leave out those that were deleted through
+    /// `version`.
     #[doc(hidden)]
     pub async fn deleted_after(
         &self,

@@ -1,15 +1,16 @@
 //! `millrace cursor`, `stream retain` and `stream locate`: what is kept for whom, and where something is.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
-use client::{CursorStart, NewCursor};
-use common::internal::Selector;
+use client::{CursorStart, NewCursor, Transaction};
+use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::Place;
-use common::retention::{Cursor, Expiry, Policy};
+use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
 use serde_json::{Value, json};
 
@@ -61,7 +62,8 @@ pub(crate) enum CursorVerb {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Drops a cursor and releases the records that it retains.
+    /// Drops a cursor and releases the records that it retains. On `__prefix/PREFIX`, it drops all cursors
+    /// of that subscription.
     #[command(after_help = "Example:\n  millrace cursor drop orders engine --dir ./data")]
     Drop {
         /// Stream name, or an id such as `s17`.
@@ -177,6 +179,7 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
             CursorVerb::Drop { stream, name, connect } => {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
+                drop_subscription(&client, id, name).await?;
                 client.drop_cursor(id, name).await?;
                 let json = json!({"stream": stream, "dropped": name});
                 output.print(&json, || format!("{name} of {stream} is dropped"))?;
@@ -186,6 +189,43 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
+}
+
+/// Drops the other cursors of the subscription by prefix whose main cursor this is, if any.
+async fn drop_subscription(client: &Client, main: StreamId, name: &str) -> Result<()> {
+    let consumer = name.to_owned();
+    let find = move |ledger: &LedgerReplica| {
+        let id =
+            ledger.tags(main, &consumer).subscription.filter(|id| id.has_prefix && id.main == main);
+        let own = ledger.streams_of(&consumer).filter(|(stream, tags)| {
+            id.is_some() && *stream != main && tags.subscription.is_some_and(|of| of.main == main)
+        });
+        (
+            BTreeSet::from_iter(own.map(|(stream, _)| stream)),
+            Vec::from_iter(ledger.separate_streams_of(&consumer)),
+        )
+    };
+    let (_, (own, mut streams)) =
+        client.handle().ledger_of(LedgerScope::consumer(name), find).await?;
+    if own.is_empty() {
+        return Ok(());
+    }
+    // A consumer that has stopped inside a snapshot has a cursor on that too.
+    let catalog =
+        client.handle().look_up(streams.iter().copied().map(Selector::Id).collect()).await?;
+    let snapshots = BTreeSet::from_iter(own.iter().filter_map(|id| catalog.snapshot_stream(*id)));
+    streams.retain(|stream| snapshots.contains(stream));
+    streams.extend(own);
+    for some in streams.chunks(CHANGES_MAX) {
+        let mut transaction = Transaction::new();
+        transaction.read_version(client.read_version().await?);
+        for stream in some {
+            transaction
+                .record(StreamId::RETENTION, &Change::drop_cursor(*stream, name).to_record());
+        }
+        client.commit(transaction).await?;
+    }
+    Ok(())
 }
 
 fn print_cursor(stream: &str, name: &str, cursor: &Cursor, output: Output) -> Result<()> {

@@ -198,11 +198,7 @@ async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId
 
 async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
     let stream = find_changeable(client, name).await?;
-    if !force
-        && let Some((_, retention)) =
-            client.list_retention().await?.iter().find(|(id, _)| *id == stream)
-        && let Some((cursor, _)) = retention.lowest()
-    {
+    if !force && let Some((cursor, _)) = client.handle().retention(stream).await?.lowest() {
         let detail =
             format!("stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force");
         return Err(Error::new(Code::CursorHolds, detail).into());

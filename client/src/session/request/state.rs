@@ -8,7 +8,7 @@ use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
     ChangeMember, Configure, Describe, FindChanges, FindCluster, FindId, Join, Locate, Message,
-    Place, Pull, ReadCatalog, ReadRows, ReadVersionRequest, Status, Trim,
+    Place, Pull, ReadCatalog, ReadLedger, ReadRows, ReadVersionRequest, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -40,6 +40,7 @@ pub(in crate::session) enum Ask {
     Rows(Box<ReadRows>),
     /// Sent to any node that serves lookups.
     Catalog(Box<ReadCatalog>),
+    Ledger(Box<ReadLedger>),
     /// Sent to any replica of the id stream.
     FindId {
         id: IdempotencyId,
@@ -86,6 +87,11 @@ impl Ask {
         }
     }
 
+    /// Whether any node can serve it.
+    pub(super) const fn is_lookup(&self) -> bool {
+        matches!(self, Self::Catalog(_) | Self::Ledger(_))
+    }
+
     /// How long the request allows the receiver to hold it.
     const fn wait_ms(&self) -> u64 {
         match self {
@@ -108,6 +114,7 @@ impl Ask {
                 Message::ReadRows(read)
             }
             Self::Catalog(read) => ReadCatalog { request, ..(**read).clone() }.into(),
+            Self::Ledger(read) => ReadLedger { request, ..(**read).clone() }.into(),
             Self::Changes { find, .. } => FindChanges { request, ..(**find).clone() }.into(),
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
             Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),

@@ -2,8 +2,9 @@
 
 use core::time::Duration;
 
+use common::internal::LedgerReplica;
 use common::retention::{
-    CHANGES_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Retention,
+    CHANGES_MAX, CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention,
 };
 use common::{Code, Cx, InjectedBug, Mark, StreamId, Version, WallTime};
 
@@ -15,30 +16,43 @@ use crate::session::results::{Enforced, Response};
 use crate::session::state::Session;
 
 impl Session {
-    pub(super) fn decide(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) -> Decision {
+    /// Without `served`, it decides on the session's own copy.
+    pub(super) fn decide(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        served: Option<&LedgerReplica>,
+        read_version: Version,
+    ) -> Decision {
         let stream = self.retention_work(key).stream;
-        let stored = self.retention.ledger.stream(stream).cloned().unwrap_or_default();
-        let entry = self.retention.ledger.inherited(stream);
+        let ledger = served.unwrap_or(&self.retention.ledger);
+        let (stored, entry) = (ledger.stored(stream), ledger.inherited(stream));
         let work = self.retention_work(key);
         // The policy may have changed during a lookup, and a result for one limit does not fit another.
         if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
             work.located.clear();
         }
-        let RetentionWork { want, located, has_written, .. } = work.clone();
+        let RetentionWork { want, located, has_written, excerpt, .. } = work.clone();
+        let ledger = served.unwrap_or(&self.retention.ledger);
         let no_cursor = |name: &str| {
             let error =
                 Error::new(Code::UnknownCursor, format!("{stream} has no cursor named {name:?}"));
             Decision::Answer(Err(error))
         };
         match want {
-            Want::Follow => {
-                self.retention.is_complete = true;
-                Decision::Answer(Ok(Response::ReadVersion(read_version)))
-            }
+            Want::Read(_) => Decision::Answer(Ok(match excerpt {
+                Some(mut excerpt) => {
+                    excerpt.through = read_version;
+                    Response::Ledger(excerpt)
+                }
+                None => {
+                    self.retention.is_complete = true;
+                    Response::ReadVersion(read_version)
+                }
+            })),
             Want::List => {
-                let ledger = &self.retention.ledger;
                 let all =
-                    ledger.iter().map(|(stream, _)| (stream, ledger.inherited(stream))).collect();
+                    ledger.streams().into_iter().map(|id| (id, ledger.inherited(id))).collect();
                 Decision::Answer(Ok(Response::Retention(all)))
             }
             Want::Create(NewCursor { name, start, lease_ms, expiry, .. }) => {
@@ -48,8 +62,7 @@ impl Session {
                     CursorStart::Behind(version) => version,
                 };
                 let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
-                let entry_count = self.retention.ledger.entry_count();
-                match judge_new(&entry, entry_count, &name, through, read_version) {
+                match judge_new(&entry, ledger.cursor_count(), &name, through, read_version) {
                     Err(error) => Decision::Answer(Err(error)),
                     Ok(()) => {
                         let change = Change::begin_cursor(stream, &name, cursor);
@@ -85,8 +98,7 @@ impl Session {
             Want::Drop { name } if !entry.cursors.contains_key(&name) => no_cursor(&name),
             Want::Drop { name } => {
                 // The prefix's cursor would go on holding new streams.
-                let streams =
-                    [stream].into_iter().chain(self.retention.ledger.main_of_last(stream, &name));
+                let streams = [stream].into_iter().chain(ledger.main_of_last(stream, &name));
                 let drops = streams.map(|stream| Change::drop_cursor(stream, &name));
                 Decision::Commit(drops.collect(), Outcome::Done)
             }
@@ -190,16 +202,16 @@ impl Session {
     /// Trims the ledger's unneeded records, first rewriting old entries that block the trim. One step per
     /// call.
     pub(super) fn decide_tidy(&self, read_version: Version, has_written: bool) -> Decision {
-        let ledger = &self.retention.ledger;
-        let stale_max = STALE_MIN.max(ledger.entry_count() as u64);
+        let (ledger, history) = (&self.retention.ledger, &self.retention.ledger.history);
+        let stale_max = STALE_MIN.max(history.entry_count() as u64);
         let known = self.retention.trimmed.get(&StreamId::RETENTION).copied().unwrap_or_default();
-        let settled = ledger.settled_through(read_version).min(read_version);
-        let is_worth_it = has_written || ledger.settled_count() > stale_max / 4;
+        let settled = history.settled_through(read_version).min(read_version);
+        let is_worth_it = has_written || history.settled_count() > stale_max / 4;
         if is_worth_it && settled > known {
             return Decision::Trim(StreamId::RETENTION, settled, None);
         }
         let again =
-            if ledger.stale_count() > stale_max { ledger.oldest(AGAIN_MAX) } else { vec![] };
+            if history.stale_count() > stale_max { ledger.oldest(AGAIN_MAX) } else { vec![] };
         if again.is_empty() || has_written {
             return Decision::Answer(Ok(Response::Retained));
         }
@@ -210,7 +222,7 @@ impl Session {
 /// Checks that a cursor of this name may be created at `through`.
 pub(super) fn judge_new(
     entry: &Retention,
-    entry_count: usize,
+    cursor_count: usize,
     name: &str,
     through: Version,
     read_version: Version,
@@ -223,12 +235,12 @@ pub(super) fn judge_new(
         );
     }
     let count = entry.cursors.len();
-    if count >= CURSORS_OF_STREAM_MAX || entry_count >= ENTRIES_MAX {
+    if count >= CURSORS_OF_STREAM_MAX || cursor_count >= CURSORS_MAX {
         return error(
             Code::LimitExceeded,
             format!(
                 "the stream has {count} cursors (limit {CURSORS_OF_STREAM_MAX}) and the cluster \
-            {entry_count} retention entries (limit {ENTRIES_MAX})"
+            {cursor_count} (limit {CURSORS_MAX})"
             ),
         );
     }

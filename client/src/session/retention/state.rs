@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::ages::VersionAges;
-use common::retention::{Cursor, Expiry, Ledger, Policy};
+use common::internal::{ConsumerCursors, LedgerReplica, LedgerScope};
+use common::message::LedgerExcerpt;
+use common::retention::{Cursor, Expiry, Policy};
 use common::{StreamId, Version, WallTime};
 
 use crate::session::ids::PullerId;
@@ -41,8 +43,8 @@ pub struct NewCursor {
 #[derive(Clone, Debug)]
 pub(in crate::session) enum Want {
     List,
-    /// Only brings the session's copy up to date.
-    Follow,
+    /// Looks up these entries, or else brings the session's copy up to date.
+    Read(Option<LedgerScope>),
     Create(NewCursor),
     Advance {
         name: String,
@@ -82,9 +84,11 @@ pub(in crate::session) struct RetentionWork {
     pub(super) stream: StreamId,
     pub(super) want: Want,
     /// The ledger must be followed through this version before the call decides.
-    pub(super) read_version: Option<Version>,
+    pub(in crate::session) read_version: Option<Version>,
     /// The follower's `begun` when the read version was requested.
     pub(super) asked_under: u64,
+    /// A node's response for that version.
+    pub(in crate::session) excerpt: Option<Box<LedgerExcerpt>>,
     /// For each limit of the policy in turn, the last version that it releases.
     pub(in crate::session) located: Vec<Version>,
     /// The policy that `located` belongs to.
@@ -108,10 +112,22 @@ pub(super) enum Outcome {
     Again,
 }
 
+/// Where a session finds the ledger's entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::session) enum Source {
+    /// In its own copy, as long as that is small.
+    #[default]
+    SmallCopy,
+    Nodes,
+    /// A call has needed all of it, or no node could serve a lookup.
+    Copy,
+}
+
 /// The ledger through some version.
 #[derive(Clone, Debug, Default)]
 pub(in crate::session) struct RetentionFollower {
-    pub(super) ledger: Ledger,
+    pub(in crate::session) source: Source,
+    pub(super) ledger: LedgerReplica,
     pub(super) through: Version,
     /// Whether the ledger's trim position, where reading starts, is known.
     pub(super) has_begun: bool,
@@ -122,4 +138,17 @@ pub(in crate::session) struct RetentionFollower {
     pub(super) puller: Option<PullerId>,
     /// For each stream, the trim that all replicas are known to have persisted.
     pub(super) trimmed: BTreeMap<StreamId, Version>,
+}
+
+impl RetentionWork {
+    /// The entries that the call decides on; `None` if it needs the whole ledger.
+    pub(super) fn scope(&self) -> Option<LedgerScope> {
+        let own = LedgerScope::streams([self.stream]);
+        match &self.want {
+            Want::List | Want::Enforce(..) | Want::Tidy => None,
+            Want::Read(scope) => scope.clone(),
+            Want::Drop { name } => Some(own.with_consumer(name, ConsumerCursors::Sample)),
+            _ => Some(own),
+        }
+    }
 }

@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex};
 
 use client::{Error, PullFrom};
 use common::catalog::check_name;
-use common::internal::SubscriptionId;
-use common::retention::Ledger;
+use common::internal::{LedgerReplica, LedgerScope, SubscriptionId};
 
 pub(super) use self::change::Stored;
 use self::change::{Changed, Target, Write};
@@ -21,6 +20,9 @@ use super::Batch;
 use super::cursor_writes::CursorWrites;
 use super::positions::{Positions, SnapshotCursor};
 use crate::{Code, Database, Result, StreamId, Version, lock};
+
+/// What the record of a cursor takes of a transaction, beside its name. A stream may have two.
+const CURSOR_BYTES: u64 = 128;
 
 #[derive(Clone, Debug)]
 pub(super) struct Cursors {
@@ -138,7 +140,8 @@ impl Cursors {
 
     /// Fails if these cursors and `extra` more would have to change in one transaction, and cannot.
     pub(super) fn check_count(&self, extra: usize) -> Result<()> {
-        let (count, max) = (lock(&self.streams).len() + extra, self.commit_streams_max());
+        let (count, max) =
+            (lock(&self.streams).len() + extra, self.db.0.knobs.pull_streams_max as usize);
         if count > max && self.prefix_stream().is_none() && !self.name.is_empty() {
             let detail =
                 format!("the subscription would read {count} streams; pull_streams_max is {max}");
@@ -184,15 +187,16 @@ impl Cursors {
     /// other streams have no records through `through`, as those that the caller has not heard of yet.
     pub(super) async fn advance_remote(self, through: Version) -> Result<()> {
         let (name, streams) = (self.name.clone(), Arc::new(lock(&self.streams).clone()));
-        let find = move |ledger: &Ledger| {
+        let find = move |ledger: &LedgerReplica| {
             let id = ledger.tags(*streams.first()?, &name).subscription?;
             let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
             for (stream, tags) in
                 ledger.streams_of(&name).filter(|(_, of)| of.subscription == Some(id))
             {
                 match (streams.contains(&stream), tags.inherits) {
-                    (true, true) => inheriting
-                        .push((stream, ledger.stream(stream)?.cursors.get(&name)?.through)),
+                    (true, true) => {
+                        inheriting.push((stream, ledger.cursor(stream, &name)?.through))
+                    }
                     (true, false) => separate.push(stream),
                     (false, true) if id.has_prefix => {
                         omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through))
@@ -205,7 +209,8 @@ impl Cursors {
             omitted.retain(|(stream, position)| *stream != id.main && *position < through);
             is_whole.then_some((id, separate, BTreeMap::from_iter(inheriting), omitted))
         };
-        let (_, found) = self.db.retrying(|| self.db.0.session.ledger(find.clone())).await?;
+        let read = || self.db.0.session.ledger_of(LedgerScope::consumer(&self.name), find.clone());
+        let (_, found) = self.db.retrying(read).await?;
         let Some((id, separate, inheriting, omitted)) = found else {
             return self.advance(through).await;
         };
@@ -344,8 +349,12 @@ impl Cursors {
         lock(&self.streams).len() as u64 >= self.db.0.knobs.sparse_streams_min
     }
 
+    /// Only a main cursor keeps the position whole over several commits.
     fn commit_streams_max(&self) -> usize {
-        self.db.0.knobs.pull_streams_max as usize
+        let knobs = &self.db.0.knobs;
+        let by_bytes = knobs.transaction_bytes_max / (2 * (CURSOR_BYTES + self.name.len() as u64));
+        let count = self.subscription.map_or(u64::MAX, |_| by_bytes.max(1));
+        count.min(knobs.pull_streams_max) as usize
     }
 
     /// `None` also for a dropped subscription that shares a cursor with another on this connection.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::snapshot::{self, Snapshot};
 use common::catalog::Kind;
-use common::internal::Selector;
+use common::internal::{LedgerScope, Selector};
 use futures_util::future::try_join_all;
 
 use super::positions::SnapshotCursor;
@@ -30,10 +30,8 @@ pub(super) async fn find(
     let streams = Vec::from_iter(streams);
     let read = || {
         let streams = streams.clone();
-        db.0.session.ledger(|ledger| {
-            BTreeMap::from_iter(
-                streams.into_iter().filter_map(|id| Some((id, ledger.stream(id)?.floor))),
-            )
+        db.0.session.ledger_of(LedgerScope::streams(streams.clone()), |ledger| {
+            BTreeMap::from_iter(streams.into_iter().map(|id| (id, ledger.floor(id))))
         })
     };
     let (_, floors) = db.retrying(read).await?;

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
 use common::catalog::{Kind, LastCursor, PREFIX_STREAMS};
-use common::internal::{Selector, SubscriptionId};
-use common::retention::Ledger;
+use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
 use crate::{Code, Database, Result, Stream, StreamId, Version};
@@ -102,7 +101,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
 /// Drops the main cursor of each prefix of `streams` under which the consumer has no cursor left.
 pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -> Result<()> {
     let name = consumer.to_owned();
-    let find = move |ledger: &Ledger| {
+    let find = move |ledger: &LedgerReplica| {
         let mut by_main = BTreeMap::<StreamId, Vec<StreamId>>::new();
         for (stream, tags) in ledger.streams_of(&name) {
             if let Some(id) = tags.subscription.filter(|id| id.has_prefix) {
@@ -112,7 +111,8 @@ pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -
         by_main.retain(|_, remaining| remaining.len() <= REMAINING_CHECKED_MAX);
         by_main
     };
-    let (_, by_main) = db.retrying(|| db.0.session.ledger(find.clone())).await?;
+    let read = || db.0.session.ledger_of(LedgerScope::consumer(consumer), find.clone());
+    let (_, by_main) = db.retrying(read).await?;
     for (main, remaining) in by_main {
         let selectors =
             remaining.iter().copied().map(Selector::Deleted).chain([Selector::Id(main)]);
@@ -138,8 +138,8 @@ async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
     let find = || async {
         // The ledger comes first: the catalog records the last cursors before they are dropped.
         let own = name.to_owned();
-        let (_, ledger) =
-            session.ledger(move |ledger| ledger.positions(Some(&own), &BTreeSet::new())).await?;
+        let read = move |ledger: &LedgerReplica| ledger.positions([&*own], &BTreeSet::new());
+        let (_, ledger) = session.ledger_of(LedgerScope::consumer(name), read).await?;
         let catalog = last_cursors_catalog(session, &ledger).await?;
         let remaining = catalog.remaining_cursors(&ledger).into_iter().map(|(_, cursor)| cursor);
         Ok(remaining.chain(catalog.recorded_cursors(name)).collect())

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::{Error, Transaction};
-use common::internal::{CursorTags, Selector, SubscriptionId};
-use common::retention::{CURSORS_OF_STREAM_MAX, Change, Cursor, ENTRIES_MAX, Expiry, Ledger};
+use common::internal::{
+    ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
+};
+use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry};
 
 use super::Cursors;
 use crate::consume::follower::Starts;
@@ -94,29 +96,60 @@ impl Cursors {
     /// Always includes the main cursor.
     pub(super) async fn read(&self, streams: &[StreamId]) -> Result<Found, Error> {
         let own = streams.iter().copied().chain(self.subscription.map(|id| id.main));
-        let (name, own, session) =
-            (self.name.clone(), Arc::new(BTreeSet::from_iter(own)), &self.db.0.session);
-        let read = move |ledger: &Ledger| {
-            let stored = own.iter().map(|id| (*id, Stored::read(ledger, *id, &name)));
-            let others = ledger.separate_streams_of(&name).filter(|id| !own.contains(id));
-            let others = others.filter_map(|id| Some((id, ledger.inherited_cursor(id, &name)?)));
-            (BTreeMap::from_iter(stored), BTreeMap::from_iter(others), ledger.cursor_count())
-        };
-        let (read_version, (mut stored, others, cursor_count)) = session.ledger(read).await?;
-        let main_position = self.subscription.and_then(|id| stored[&id.main].position);
-        stored.values_mut().for_each(|of| of.main_position = main_position);
-        // Most checkpoints need no catalog. A cursor that inherits has no snapshot.
-        let mut candidates = Vec::from_iter(stored.iter_mut().filter(|(_, of)| !of.tags.inherits));
-        if !others.is_empty() && !candidates.is_empty() {
-            let selectors = candidates.iter().map(|(id, _)| Selector::snapshot_of(**id)).collect();
-            let catalog = session.look_up(selectors).await?;
-            for (id, stored) in &mut candidates {
-                let store = catalog.snapshot_stream(**id);
-                stored.snapshot = store
-                    .and_then(|store| Some(SnapshotCursor::decode(store, others.get(&store)?)));
+        let own = Arc::new(BTreeSet::from_iter(own));
+        let mut stores = BTreeMap::new();
+        loop {
+            let (found, has_others) = self.read_with(own.clone(), stores.clone()).await?;
+            // Most checkpoints need no catalog. A cursor that inherits has no snapshot.
+            let candidates = found.stored.iter().filter(|(_, of)| has_others && !of.tags.inherits);
+            let candidates = Vec::from_iter(candidates.map(|(id, _)| *id));
+            if candidates.iter().all(|id| stores.contains_key(id)) {
+                return Ok(found);
+            }
+            let selectors = candidates.iter().copied().map(Selector::snapshot_of).collect();
+            let catalog = self.db.0.session.look_up(selectors).await?;
+            let known_count = stores.len();
+            stores.extend(
+                candidates.into_iter().filter_map(|id| Some((id, catalog.snapshot_stream(id)?))),
+            );
+            if stores.len() == known_count {
+                return Ok(found);
             }
         }
-        Ok(Found { read_version, stored, cursor_count })
+    }
+
+    /// `stores` has the known snapshot streams. Also returns whether the consumer has a cursor that may be on
+    /// another one.
+    async fn read_with(
+        &self,
+        own: Arc<BTreeSet<StreamId>>,
+        stores: BTreeMap<StreamId, StreamId>,
+    ) -> Result<(Found, bool), Error> {
+        let known = BTreeSet::from_iter(own.iter().chain(stores.values()).copied());
+        let scope = LedgerScope::streams(known.iter().copied());
+        let scope = scope.with_consumer(&self.name, ConsumerCursors::Sample);
+        let (name, main) = (self.name.clone(), self.subscription.map(|id| id.main));
+        let read = move |ledger: &LedgerReplica| {
+            let main_position =
+                main.and_then(|id| Some(ledger.inherited_cursor(id, &name)?.through));
+            let stored = own.iter().map(|id| {
+                let stored = Stored::read(ledger, *id, &name);
+                let store = stores.get(id).filter(|store| {
+                    !stored.tags.inherits
+                        && !own.contains(store)
+                        && ledger.tags(**store, &name).subscription.is_none()
+                });
+                let snapshot = store.and_then(|store| {
+                    Some(SnapshotCursor::decode(*store, &ledger.cursor(*store, &name)?))
+                });
+                (*id, Stored { snapshot, main_position, ..stored })
+            });
+            let has_others = ledger.separate_streams_of(&name).any(|id| !known.contains(&id));
+            (BTreeMap::from_iter(stored), ledger.cursor_count(), has_others)
+        };
+        let (read_version, (stored, cursor_count, has_others)) =
+            self.db.0.session.ledger_of(scope, read).await?;
+        Ok((Found { read_version, stored, cursor_count }, has_others))
     }
 
     async fn try_change(
@@ -170,9 +203,9 @@ impl Cursors {
         if self.name.is_empty() {
             return Ok(changed);
         }
-        if new_count > 0 && cursor_count + new_count > ENTRIES_MAX {
+        if new_count > 0 && cursor_count + new_count > CURSORS_MAX {
             let detail =
-                format!("the cluster has {cursor_count} cursors; the limit is {ENTRIES_MAX}");
+                format!("the cluster has {cursor_count} cursors; the limit is {CURSORS_MAX}");
             return Err(Error::new(Code::LimitExceeded, detail));
         }
         transaction.read_version(read_version);
@@ -235,13 +268,13 @@ impl Cursors {
         if starts.is_empty() {
             return Ok(());
         }
-        let name = self.name.clone();
-        let read = move |ledger: &Ledger| {
+        let (name, scope) = (self.name.clone(), LedgerScope::streams(starts.iter().map(|of| of.0)));
+        let read = move |ledger: &LedgerReplica| {
             Vec::from_iter(
                 starts.iter().map(|&(id, after)| (id, Stored::read(ledger, id, &name), after)),
             )
         };
-        let (_, found) = self.db.0.session.ledger(read).await?;
+        let (_, found) = self.db.0.session.ledger_of(scope, read).await?;
         found
             .into_iter()
             .try_for_each(|(store, stored, after)| self.check_start(store, stored, after))
@@ -269,9 +302,8 @@ impl Stored {
         self.snapshot.map(|of| of.checkpoint).or(self.position)
     }
 
-    fn read(ledger: &Ledger, stream: StreamId, name: &str) -> Self {
-        let Some(retention) = ledger.stream(stream) else { return Self::default() };
-        let (cursor, mut tags) = (retention.cursors.get(name).copied(), ledger.tags(stream, name));
+    fn read(ledger: &LedgerReplica, stream: StreamId, name: &str) -> Self {
+        let (cursor, mut tags) = (ledger.cursor(stream, name), ledger.tags(stream, name));
         let position = ledger.inherited_cursor(stream, name).map(|of| of.through);
         tags.is_after_trim &= position == cursor.map(|of| of.through);
         let main = tags.subscription.filter(|_| tags.inherits).map(|id| id.main);
@@ -285,8 +317,8 @@ impl Stored {
             has_lease: cursor.is_some_and(|of| of.lease_ms > 0),
             main_position: None,
             cursor,
-            floor: retention.floor,
-            cursor_count: retention.cursors.len(),
+            floor: ledger.floor(stream),
+            cursor_count: ledger.consumers_of(stream).count(),
         }
     }
 }
