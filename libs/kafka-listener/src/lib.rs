@@ -65,6 +65,15 @@ pub trait Policy: Send + Sync {
     ) -> Box<dyn kafka::Authorizer>;
 }
 
+/// What a node adds to its gateway.
+#[doc(hidden)]
+pub struct Node {
+    pub policy: Option<Arc<dyn Policy>>,
+    pub admission: Option<Arc<dyn Admission>>,
+    /// Runs before the gateway's tasks.
+    pub prepare: Box<dyn FnOnce(&Gateway) + Send>,
+}
+
 /// A socket that is bound, and refuses connections until a [`Listener`] takes it.
 pub struct Bound(Socket);
 
@@ -142,11 +151,16 @@ impl Listener {
 
     /// Like [`Listener::start_with_policy`], and serves a connection only while `admission` allows it.
     pub fn start_with(
-        Bound(socket): Bound,
+        socket: Bound,
         options: Options,
         policy: Option<Arc<dyn Policy>>,
         admission: Option<Arc<dyn Admission>>,
     ) -> io::Result<Self> {
+        Self::start_in_node(socket, options, Node { policy, admission, prepare: Box::new(|_| {}) })
+    }
+
+    #[doc(hidden)]
+    pub fn start_in_node(Bound(socket): Bound, options: Options, node: Node) -> io::Result<Self> {
         keep_freed_memory();
         socket.listen(CONNECTIONS_MAX as i32)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -160,7 +174,7 @@ impl Listener {
         let (credentials, current) = watch::channel(Credentials { tls, users });
         let thread = std::thread::Builder::new().name("kafka".to_owned()).spawn(move || {
             let _stopped = LocalSet::new().block_on(&runtime, async {
-                spawn_local(run(listener, options, current, policy, admission, report));
+                spawn_local(run(listener, options, current, node, report));
                 stopped.await
             });
             runtime.shutdown_background();
@@ -198,8 +212,7 @@ async fn run(
     listener: TcpListener,
     options: Options,
     credentials: watch::Receiver<Credentials>,
-    policy: Option<Arc<dyn Policy>>,
-    admission: Option<Arc<dyn Admission>>,
+    Node { policy, admission, prepare }: Node,
     report: watch::Sender<status::Kafka>,
 ) {
     let client = loop {
@@ -223,6 +236,7 @@ async fn run(
         policy,
         admission,
     });
+    prepare(&server.gateway);
     join(accept(&listener, &server), publish_status(&server, &report)).await;
 }
 

@@ -141,7 +141,32 @@ pub struct Gateway {
     isolated_budget: budget::Budget,
 }
 
+/// For the crates of this workspace. Any release may change it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::state::{CatalogSource, Owners};
+}
+
 impl Gateway {
+    /// Call it before the gateway's tasks first run. Without it, each load reads the whole catalog.
+    #[doc(hidden)]
+    pub fn set_catalog_source(&self, source: internal::CatalogSource) {
+        self.store.catalog_source.get_or_init(|| source);
+    }
+
+    /// Divides the budgets of groups, producers and topics.
+    #[doc(hidden)]
+    pub fn set_owners(&self, owners: internal::Owners) {
+        self.store.owners.get_or_init(|| owners);
+    }
+
+    /// What a [`internal::CatalogSource`] may return, if the state is at one version now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catalog(&self) -> Option<common::internal::CatalogReplica> {
+        self.store.catalog()
+    }
+
     /// Spawns the background tasks, which run until the runtime is dropped.
     pub fn start(config: Config, session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
         let store = Store::new(session.clone(), runtime.clone());

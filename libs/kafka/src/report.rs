@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::error::Failure;
 use crate::fetch::Ranges;
 use crate::offset_map::OffsetMap;
-use crate::state::{READ_TIMEOUT, State, Store};
+use crate::state::{CatalogSource, READ_TIMEOUT, State, Store};
 use crate::{Gateway, Runtime};
 
 /// A consumer group. Its name and protocol type come from clients: escape them for display.
@@ -55,6 +55,12 @@ impl GroupOffsets {
     #[must_use]
     pub fn new(session: SessionHandle, runtime: Rc<dyn Runtime>) -> Self {
         Self(Store::new(session, runtime))
+    }
+
+    /// See [`Gateway::set_catalog_source`].
+    #[doc(hidden)]
+    pub fn set_catalog_source(&self, source: CatalogSource) {
+        self.0.catalog_source.get_or_init(|| source);
     }
 
     /// The lowest committed offset of each stream that has one, as an offset of the stream.

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use common::archive::{Request, Response};
 use common::disk::{DiskCompletion, DiskRequest};
-use common::internal::CatalogSnapshot;
+use common::internal::{CatalogReplica, CatalogSnapshot};
 use common::joined::JoinedNodes;
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
@@ -20,6 +20,12 @@ use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
 #[must_use]
 pub fn catalog_snapshot(node: &Node) -> Option<CatalogSnapshot> {
     node.catalog.snapshot()
+}
+
+/// The node's replica of the catalog, once it is loaded.
+#[must_use]
+pub fn catalog(node: &Node) -> Option<CatalogReplica> {
+    node.catalog.loaded_replica().cloned()
 }
 
 /// Saves a node that has not started yet from reading the whole catalog. Any snapshot is safe.

@@ -37,10 +37,10 @@ impl Node {
             return;
         }
         let Envelope { from, epoch, message, .. } = envelope;
-        // A shell that serves tables takes these itself.
-        if matches!(message, Message::ReadRows(_)) {
+        // A shell that serves these takes them itself.
+        if matches!(message, Message::ReadRows(_) | Message::ReadLedger(_)) {
             let why = (epoch, Code::Unsupported);
-            return self.refuse(s, to.role, from, &message, why, "this node serves no tables");
+            return self.refuse(s, to.role, from, &message, why, "this node does not serve it");
         }
         // Roles trust each other's messages, so a faulty client could otherwise lock a log or end an epoch.
         if from.role == Role::Client && !is_for_clients(&message) {
@@ -62,6 +62,7 @@ impl Node {
                 self.copied_bytes += match &message {
                     Message::Copied(copied) => copied.payload.len() as u64,
                     Message::CopiedWithEvictions(of) => of.copied.payload.len() as u64,
+                    Message::CopiedPage(of) => of.copied.payload.len() as u64,
                     _ => 0,
                 };
                 let event = Event::Message { from, epoch, message };
@@ -336,6 +337,7 @@ pub const fn request_of(message: &Message) -> RequestId {
         Message::Join(request) => request.request,
         Message::ReadRows(request) => request.request,
         Message::ReadCatalog(request) => request.request,
+        Message::ReadLedger(request) => request.request,
         _ => RequestId::ZERO,
     }
 }

@@ -14,7 +14,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use common::catalog::Catalog;
-use common::internal::{CatalogSnapshot, LOOKUP_STREAMS_MAX, Selector};
+use common::internal::{CatalogReplica, CatalogSnapshot, LOOKUP_STREAMS_MAX, Selector};
 use common::message::{EpochPlan, Pulled, ReadCatalog, Refused};
 use common::{
     Code, Cx, Endpoint, Epoch, LogBug, Mark, Message, Refusal, RequestId, Time, Timer, Version,
@@ -112,6 +112,12 @@ impl CatalogServer {
     #[must_use]
     pub fn catalog(&self) -> Option<&Catalog> {
         self.follower.as_ref().map(|follower| &follower.replica.catalog)
+    }
+
+    /// `None` until it has read the catalog of the epochs before this life.
+    #[must_use]
+    pub fn loaded_replica(&self) -> Option<&CatalogReplica> {
+        Some(&self.follower.as_ref()?.replica).filter(|replica| replica.through >= self.loaded_at)
     }
 
     /// The numbers of live and of deleted streams.

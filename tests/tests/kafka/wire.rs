@@ -40,9 +40,13 @@ impl Wire {
     }
 
     pub(crate) fn connect_to(address: &str) -> Self {
-        let socket = TcpStream::connect(address).unwrap();
+        Self::try_connect(address).expect(address)
+    }
+
+    pub(crate) fn try_connect(address: &str) -> Option<Self> {
+        let socket = TcpStream::connect(address).ok()?;
         socket.set_read_timeout(Some(HANG)).unwrap();
-        Self(socket)
+        Some(Self(socket))
     }
 }
 
@@ -53,9 +57,19 @@ impl<S: Read + Write> Wire<S> {
 
     pub(crate) fn call_at<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
         self.send_at(version, request);
-        let mut response = self.receive().expect("the connection stays open");
+        self.response::<R>(version).expect("the connection stays open")
+    }
+
+    /// `None` if the gateway closes the connection.
+    pub(crate) fn try_call<R: Request>(&mut self, request: &R) -> Option<R::Response> {
+        let version = self.send(request);
+        self.response::<R>(version)
+    }
+
+    fn response<R: Request>(&mut self, version: i16) -> Option<R::Response> {
+        let mut response = self.receive()?;
         ResponseHeader::decode(&mut response, R::Response::header_version(version)).unwrap();
-        R::Response::decode(&mut response, version).unwrap()
+        Some(R::Response::decode(&mut response, version).unwrap())
     }
 
     /// Returns the version.

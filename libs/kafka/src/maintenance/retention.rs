@@ -38,7 +38,7 @@ impl Gateway {
             return Ok(());
         }
         // The ledger has the policy in force, also if a native client has set it.
-        let ledger = BTreeMap::from_iter(self.session.list_retention().await?);
+        let ledger = self.session.retention_of(&Vec::from_iter(owned.iter().copied())).await?;
         let round = self.ranges.of_streams(owned.iter().copied()).await?;
         for stream in owned {
             let Ok(range) = &round[&stream] else { continue };

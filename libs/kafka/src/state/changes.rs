@@ -1,16 +1,20 @@
 //! A transaction on the gateway's state.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use client::{Transaction, conflict_key};
 use common::StreamId;
+use common::catalog::Catalog;
 use common::record::Record;
 use common::retention::managed;
 
 use super::rows::{BrokerRow, FORMAT, Row, Status, TransactionRow, encode};
+use super::usage::{Shares, exceeds_share, owner_of};
 use super::{
-    BUDGET_BYTES, OFFSETS_HEADER, REPLY_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER, Usage,
+    BUDGET_BYTES, OFFSETS_HEADER, Owners, REPLY_HEADER, STREAM_NAME, State, Table, UPGRADED_HEADER,
+    Usage,
 };
 use crate::error::{Kafka, Result, fail};
 
@@ -50,6 +54,10 @@ pub(crate) struct Changes {
     uses_reserve: bool,
     stream: Option<StreamId>,
     usage: Usage,
+    /// Without them, everything has one owner.
+    pub(crate) owners: Option<Owners>,
+    pub(super) shares: Option<Rc<Shares>>,
+    catalog: Catalog,
     appended: BTreeSet<StreamId>,
 }
 
@@ -66,6 +74,9 @@ impl Changes {
             uses_reserve,
             stream: state.stream,
             usage: state.usage,
+            owners: None,
+            shares: None,
+            catalog: state.catalog.catalog.clone(),
             appended: BTreeSet::new(),
         }
     }
@@ -92,15 +103,21 @@ impl Changes {
         self.record(record)
     }
 
-    /// Refuses a new or larger row while its budget is used up.
+    /// Refuses a new or larger row while its owner's share of the budget is used up.
     pub(crate) fn check_budget<R: Row>(
         &self,
         table: &Table<R>,
         key: &R::Key,
         row: &R,
     ) -> Result<()> {
-        if self.usage.bytes::<R>() > BUDGET_BYTES
+        let total = self.usage.bytes::<R>();
+        let own = || match self.shares.as_ref().zip(self.owners.as_ref()) {
+            Some((shares, owners)) => shares.bytes::<R>(&owner_of::<R>(key, &self.catalog, owners)),
+            None => total,
+        };
+        if total > BUDGET_BYTES
             && table.get(key).is_none_or(|old| old.bytes < encode(FORMAT, row).len())
+            && exceeds_share(own(), total, BUDGET_BYTES)
         {
             let message =
                 format!("{} exceed their budget of {BUDGET_BYTES} bytes", Usage::name::<R>());

@@ -10,7 +10,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Error, RecordRun};
-use common::catalog::Catalog;
+use common::internal::CatalogReplica;
 use common::record::{Op, RecordRef, records};
 use common::retention::is_managed;
 use common::{Code, Position, StreamId, Version, WallTime};
@@ -20,8 +20,10 @@ use self::rows::{
     BrokerRow, CodecRow, ConsumerGroupRow, ConsumerRow, FORMAT, GroupConfigRow, GroupRow,
     OffsetRow, Phase, ProducerRow, Row, StartRow, Status, TopicRow, TransactionRow,
 };
+pub use self::store::CatalogSource;
 pub(crate) use self::store::{READ_TIMEOUT, Store};
-pub(crate) use self::usage::{BUDGET_BYTES, Usage};
+pub use self::usage::Owners;
+pub(crate) use self::usage::{BUDGET_BYTES, Usage, exceeds_share};
 
 /// The stream of the gateway's state. It is not a legal topic name, so Kafka clients cannot see it.
 pub const STREAM_NAME: &str = common::catalog::KAFKA_STATE;
@@ -43,7 +45,8 @@ pub(crate) struct State {
     pub(crate) through: Version,
     /// The stream of the rows; `None` until the first gateway could commit.
     pub(crate) stream: Option<StreamId>,
-    pub(crate) catalog: Catalog,
+    /// It keeps no names of deleted streams. Its own `through` is not maintained.
+    pub(crate) catalog: CatalogReplica,
     pub(crate) brokers: Table<BrokerRow>,
     pub(crate) topics: Table<TopicRow>,
     pub(crate) default_table_row: OnceCell<TopicRow>,
@@ -101,18 +104,18 @@ impl State {
     }
 
     fn apply(&mut self, run: &RecordRun) -> Result<(), Error> {
-        if run.stream != StreamId::CATALOG {
-            let uses_reserve =
-                records(&run.encoded).flatten().next().is_some_and(|of| is_managed(&of));
-            let used = self.reserve_used_bytes + COMMIT_OVERHEAD_BYTES + run.encoded.len() as u64;
-            self.reserve_used_bytes = if uses_reserve { used } else { 0 };
+        if run.stream == StreamId::CATALOG {
+            for record in run.records() {
+                self.catalog.apply(run.position.version, &record?.1.share(&run.encoded))?;
+            }
+            self.catalog.forget_deleted(0);
+            return Ok(());
         }
+        let uses_reserve = records(&run.encoded).flatten().next().is_some_and(|of| is_managed(&of));
+        let used = self.reserve_used_bytes + COMMIT_OVERHEAD_BYTES + run.encoded.len() as u64;
+        self.reserve_used_bytes = if uses_reserve { used } else { 0 };
         for record in run.records() {
             let (_, record) = record?;
-            if run.stream == StreamId::CATALOG {
-                self.catalog.apply(&record.share(&run.encoded))?;
-                continue;
-            }
             let usage = &mut self.usage;
             let applied = match record.key.first().copied() {
                 Some(BrokerRow::KIND) => self.apply_broker(run, &record),

@@ -1,15 +1,17 @@
 //! Follows the state on demand, and commits changes to it with optimistic concurrency.
 
-use core::cell::{Cell, Ref, RefCell};
+use core::cell::{Cell, OnceCell, Ref, RefCell};
 use core::time::Duration;
 use std::rc::Rc;
 
 use client::handle::SessionHandle;
 use client::internal::{SnapshotSink, TableReader, Update};
-use client::{Committed, Error, PullFrom, RecordRun};
+use client::{Committed, Error, PullFrom, Pulled, RecordRun};
+use common::internal::CatalogReplica;
 use common::{Code, StreamId, Time, Version};
 
-use super::{Changes, STREAM_NAME, State};
+use super::usage::Shares;
+use super::{Changes, Owners, STREAM_NAME, State};
 use crate::Runtime;
 use crate::error::{Failure, Kafka, Result, fail};
 use crate::runtime::Rounds;
@@ -21,6 +23,12 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKOFF_MS_MAX: u64 = 64;
 /// A load starts over if the state's stream is compacted or created meanwhile.
 const LOADS_MAX: u32 = 3;
+/// A load waits up to five seconds for the catalog of a node that has just started.
+const CATALOG_POLL: Duration = Duration::from_millis(10);
+const CATALOG_POLLS_MAX: usize = 500;
+
+/// Returns a recent catalog, whose history a load then need not read. `None` if it may have one soon.
+pub type CatalogSource = Box<dyn Fn() -> Option<CatalogReplica>>;
 
 pub(crate) struct Store {
     pub(crate) session: SessionHandle,
@@ -31,6 +39,9 @@ pub(crate) struct Store {
     rounds: Rounds<Version, ()>,
     refreshed_at: Cell<Option<Time>>,
     last_commit: Cell<Version>,
+    pub(crate) catalog_source: OnceCell<CatalogSource>,
+    pub(crate) owners: OnceCell<Owners>,
+    shares: Cell<Option<Rc<Shares>>>,
 }
 
 impl Store {
@@ -44,11 +55,23 @@ impl Store {
             rounds: Rounds::new(),
             refreshed_at,
             last_commit,
+            catalog_source: OnceCell::new(),
+            owners: OnceCell::new(),
+            shares: Cell::default(),
         })
     }
 
     pub(crate) fn state(&self) -> Ref<'_, State> {
         self.state.borrow()
+    }
+
+    /// `None` while the state is being changed.
+    pub(crate) fn catalog(&self) -> Option<CatalogReplica> {
+        let (state, reader) = (self.state.try_borrow().ok()?, self.reader.take()?);
+        self.reader.set(Some(reader));
+        let mut catalog = state.catalog.clone();
+        catalog.through = state.through;
+        Some(catalog)
     }
 
     /// The state may not show this gateway's last commit yet.
@@ -137,6 +160,11 @@ impl Store {
             let input = read().await?;
             let mut changes = Changes::new(&self.state(), uses_reserve);
             changes.conflict_count = conflict_count;
+            if let Some(owners) = self.owners.get() {
+                changes.owners = Some(owners.clone());
+                changes.shares = Shares::update(self.shares.take(), &self.state(), owners);
+                self.shares.set(changes.shares.clone());
+            }
             let output = build(&self.state(), &mut changes, input);
             if !is_fresh && (changes.needs_fresh_state || output.is_err()) {
                 continue;
@@ -206,14 +234,55 @@ impl Store {
 
     /// The new state replaces the old one only when it is up to date.
     async fn load(&self) -> Result<Option<TableReader>, Error> {
+        let catalog = self.recent_catalog().await;
         let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
-        let streams: Vec<StreamId> = [StreamId::CATALOG].into_iter().chain(stream).collect();
-        let mut reader = TableReader::new(self.session.clone(), streams, PullFrom::after);
         let mut state = State::default();
-        reader.load(&mut state).await?;
-        let state = RefCell::new(State { stream, ..state });
-        let reader = advance(&state, reader, self.session.read_version().await?).await?;
-        Ok(reader.inspect(|_| self.state.swap(&state)))
+        let mut rows =
+            TableReader::new(self.session.clone(), Vec::from_iter(stream), PullFrom::after);
+        if stream.is_some() {
+            rows.load(&mut state).await?;
+        }
+        let version = self.session.read_version().await?.max(catalog.through);
+        while stream.is_some() && state.through < version {
+            let Update::Changes(pulled) = rows.next(version).await? else { return Ok(None) };
+            state.apply_through(&pulled, pulled.through)?;
+            state.through = pulled.through;
+        }
+        let (mut after, through) = (catalog.through, state.through.max(version));
+        let mut state = State { stream, catalog, through, ..state };
+        let mut reader =
+            self.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
+        while after < through {
+            let pulled = reader.next(through).await?;
+            state.apply_through(&pulled, through)?;
+            after = pulled.through;
+        }
+        if state.catalog.find(STREAM_NAME) != stream {
+            return Ok(None);
+        }
+        let streams = [StreamId::CATALOG].into_iter().chain(stream).collect();
+        let mut reader = TableReader::new(self.session.clone(), streams, PullFrom::after);
+        reader.resume(through).await?;
+        self.state.replace(state);
+        Ok(Some(reader))
+    }
+
+    /// Empty if there is none.
+    async fn recent_catalog(&self) -> CatalogReplica {
+        for source in self.catalog_source.get().into_iter().cycle().take(CATALOG_POLLS_MAX) {
+            match source() {
+                Some(catalog) => return catalog,
+                None => self.runtime.sleep(CATALOG_POLL).await,
+            }
+        }
+        CatalogReplica::default()
+    }
+}
+
+impl State {
+    fn apply_through(&mut self, pulled: &Pulled, through: Version) -> Result<(), Error> {
+        let batches = pulled.batches.iter().take_while(|batch| batch.version <= through);
+        batches.flat_map(|batch| batch.runs()).try_for_each(|run| self.apply(&run))
     }
 }
 
@@ -238,13 +307,8 @@ async fn advance(
         let Update::Changes(pulled) = reader.next(version).await? else { return Ok(None) };
         let mut state = state.borrow_mut();
         assert_eq!(pulled.after, state.through, "changes continue at the version of the state");
-        pulled
-            .batches
-            .iter()
-            .flat_map(|batch| batch.runs())
-            .try_for_each(|run| state.apply(&run))?;
-        let current = state.catalog.find(STREAM_NAME);
-        if current > state.stream || (current != state.stream && pulled.through >= version) {
+        state.apply_through(&pulled, pulled.through)?;
+        if state.catalog.find(STREAM_NAME) != state.stream {
             return Ok(None);
         }
         state.through = pulled.through;

@@ -25,7 +25,7 @@ use super::{PARTITIONS_MAX, Topic, check_name, settings};
 use crate::authorize::{Guard, Permission};
 use crate::error::{Kafka, Result, admin_status, fail};
 use crate::state::rows::TopicRow;
-use crate::state::{Changes, Priority, State};
+use crate::state::{Changes, Priority, State, exceeds_share};
 use crate::{Gateway, message};
 
 /// See [`skipped_ids`].
@@ -35,7 +35,7 @@ const SKIPPED_IDS_DOUBLINGS_MAX: u32 = 6;
 
 /// Topics in one administrative request.
 const TOPICS_MAX: usize = 1000;
-/// The partitions of all topics that the gateways have created.
+/// The partitions of the topics that the gateways have created, if they have one owner.
 const CLUSTER_PARTITIONS_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -225,8 +225,8 @@ impl Gateway {
         if streams.is_empty() {
             return Ok(());
         }
-        for (stream, retention) in self.session.list_retention().await? {
-            if let Some((cursor, _)) = retention.lowest().filter(|_| streams.contains(&stream)) {
+        for (stream, retention) in self.session.retention_of(&streams).await? {
+            if let Some((cursor, _)) = retention.lowest() {
                 return fail(
                     Kafka::PolicyViolation,
                     format!("{stream} has the native cursor {cursor:?}"),
@@ -326,8 +326,16 @@ fn create_streams(
             format!("the partition count ({count}) must be from {min} to {PARTITIONS_MAX}");
         return fail(Kafka::InvalidPartitions, message);
     }
-    let existing: usize = state.topics.values().map(|of| 1 + of.row.partitions.len()).sum();
-    if existing + indexes.len() > CLUSTER_PARTITIONS_MAX {
+    let owner = |topic| changes.owners.as_ref().and_then(|of| of(Permission::AdminTopic(topic)));
+    let count = |is_counted: &dyn Fn(StreamId) -> bool| {
+        let topics = state.topics.iter().filter(|(id, _)| is_counted(StreamId(**id)));
+        indexes.len() + topics.map(|(_, of)| 1 + of.row.partitions.len()).sum::<usize>()
+    };
+    let (total, own) = (count(&|_| true), owner(topic));
+    let is_own = |id| state.catalog.name(id).and_then(owner) == own;
+    if total > CLUSTER_PARTITIONS_MAX
+        && exceeds_share(count(&is_own), total, CLUSTER_PARTITIONS_MAX)
+    {
         return fail(
             Kafka::PolicyViolation,
             format!("the cluster would have over {CLUSTER_PARTITIONS_MAX} partitions"),

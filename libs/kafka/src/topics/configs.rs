@@ -52,8 +52,8 @@ impl Gateway {
         request: DescribeConfigsRequest,
     ) -> DescribeConfigsResponse {
         // The connection has just refreshed the state.
-        let ledger: Result<_> =
-            self.session.list_retention().await.map(Ledger::from_iter).map_err(Into::into);
+        let ledger =
+            self.ledger_of(request.resources.iter().map(|of| of.resource_name.as_str())).await;
         let describe = |resource: &DescribeConfigsResource| {
             let entries = ledger
                 .as_ref()
@@ -207,7 +207,7 @@ impl Gateway {
             |state: &State, topic: Topic<'_>| state.topics.get(&topic.id.0).map(|of| of.position);
         let seen =
             self.store.state().topic(name).map(|topic| position(&self.store.state(), topic))?;
-        let ledger = Ledger::from_iter(self.session.list_retention().await?);
+        let ledger = self.ledger_of([name]).await?;
         let names_retention = named.any(|name| RETENTION_CONFIGS.contains(&name.as_str()));
         self.update_topic(name, mode, |state, _| {
             let topic = state.topic(name)?;
@@ -230,6 +230,17 @@ impl Gateway {
             Ok((topic.id, TopicRow { partitions, configs, policies_pending }))
         })
         .await
+    }
+
+    /// The entries of the partitions of those of the topics that exist.
+    async fn ledger_of(&self, topics: impl IntoIterator<Item = &str>) -> Result<Ledger> {
+        let streams = {
+            let state = self.store.state();
+            let topics =
+                BTreeSet::from_iter(topics).into_iter().filter_map(|name| state.topic(name).ok());
+            Vec::from_iter(topics.flat_map(|topic| Vec::from_iter(topic.streams())))
+        };
+        Ok(self.session.retention_of(&streams).await?)
     }
 
     fn entries(&self, resource: &DescribeConfigsResource, ledger: &Ledger) -> Result<Vec<Entry>> {
