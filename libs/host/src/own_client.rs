@@ -1,11 +1,13 @@
 //! How the node's services connect to their own cluster.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
 use client::{Client, ConnectOptions};
 use common::Knobs;
+use common::internal::CatalogReplica;
 use common::message::NodeAddress;
 use common::transport::tls::ClientTls;
 use millrace_client::{Database, Limits};
@@ -19,7 +21,12 @@ pub(crate) struct OwnClient {
     addresses: Vec<String>,
     options: ConnectOptions,
     client: OnceCell<Client>,
+    catalog: NodeCatalog,
 }
+
+/// A recent state of the node's replica of the catalog. `None` while the node loads it.
+#[derive(Clone, Default)]
+pub(crate) struct NodeCatalog(Arc<Mutex<Option<CatalogReplica>>>);
 
 impl OwnClient {
     /// `listen` is used only if no nodes are `known`.
@@ -39,13 +46,14 @@ impl OwnClient {
         options.knobs.transaction_ranges_max = knobs.transaction_ranges_max;
         options.knobs.pull_streams_max = knobs.pull_streams_max;
         options.knobs.sparse_streams_min = knobs.sparse_streams_min;
-        Self { addresses, options, client: OnceCell::new() }
+        options.knobs.ledger_records_max = knobs.ledger_records_max;
+        Self { addresses, options, client: OnceCell::new(), catalog: NodeCatalog::default() }
     }
 
     /// The same settings, with a connection of its own.
     pub(crate) fn another(&self) -> Self {
         let (addresses, options) = self.settings();
-        Self { addresses, options, client: OnceCell::new() }
+        Self { addresses, options, client: OnceCell::new(), catalog: self.catalog.clone() }
     }
 
     /// Like [`OwnClient::another`], with other knobs.
@@ -57,6 +65,10 @@ impl OwnClient {
 
     pub(crate) const fn knobs(&self) -> &Knobs {
         &self.options.knobs
+    }
+
+    pub(crate) const fn catalog(&self) -> &NodeCatalog {
+        &self.catalog
     }
 
     pub(crate) fn settings(&self) -> (Vec<String>, ConnectOptions) {
@@ -87,6 +99,17 @@ impl OwnClient {
                 Err(error) => pause_after(error.into()).await,
             }
         }
+    }
+}
+
+impl NodeCatalog {
+    pub(crate) fn replace(&self, replica: Option<CatalogReplica>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = replica;
+    }
+
+    pub(crate) fn source(&self) -> kafka::internal::CatalogSource {
+        let shared = self.0.clone();
+        Box::new(move || shared.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }
 

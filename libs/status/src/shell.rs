@@ -67,6 +67,7 @@ objects! {
         passes: u64,
         last_pass_ms: Option<u64>,
         streams: u64,
+        streams_examined: u64,
         cursors: u64 [summary],
         cursors_dropped: u64,
         overdue_cursors: u64 [summary],

@@ -10,7 +10,7 @@ use kafka_listener::{Admission, Admitted};
 use rustls::pki_types::CertificateDer;
 
 use super::Direction::{Read, Write};
-use super::policy::{Operation, is_reserved};
+use super::policy::{Named, Operation, is_reserved};
 use super::{Access, Account, Caller, Denied, Principal, Protocol, Revocation, Slot};
 
 /// The longest throttle time, below clients' request timeouts. The listener enforces the rest of a pause.
@@ -54,6 +54,16 @@ impl kafka_listener::Policy for Access {
 }
 
 impl Access {
+    pub(crate) fn kafka_owners(self) -> kafka::internal::Owners {
+        std::rc::Rc::new(move |permission| match permission {
+            Permission::UseGroup(name) => self.owner(Named::Group, name),
+            Permission::UseTransactionalId(name) => self.owner(Named::TransactionalId, name),
+            Permission::WriteTopic(name) => self.owner(Named::WrittenStream, name),
+            Permission::AdminTopic(name) => self.owner(Named::Stream, name),
+            _ => None,
+        })
+    }
+
     fn kafka_principal(
         &self,
         certificates: &[CertificateDer<'_>],

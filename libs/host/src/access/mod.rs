@@ -19,6 +19,7 @@ mod names;
 mod native;
 mod policy;
 mod revocation;
+mod shares;
 mod usage;
 
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ use self::identity::Trust;
 pub(crate) use self::identity::{Caller, Principal, Protocol};
 pub(crate) use self::kafka::KafkaAdmission;
 pub(crate) use self::names::{Lookups, Names};
-pub(crate) use self::native::{Verdict, check_message, check_pulled};
+pub(crate) use self::native::{Verdict, begun_cursors, check_message, check_pulled};
 pub(crate) use self::policy::Grants;
 use self::policy::Policy;
 pub(crate) use self::revocation::{Revocation, Verifier};
@@ -60,6 +61,7 @@ struct Shared {
     loaded: RwLock<Loaded>,
     denials: Mutex<Denials>,
     accounts: Accounts,
+    cursor_shares: Mutex<shares::CursorShares>,
 }
 
 struct Loaded {
@@ -86,6 +88,7 @@ impl Access {
             loaded: RwLock::new(Loaded { policy, users, trust: None, members: Arc::default() }),
             denials: Mutex::default(),
             accounts: Accounts::default(),
+            cursor_shares: Mutex::default(),
         }))))
     }
 

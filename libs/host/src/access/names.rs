@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use client::handle::SessionHandle;
 use common::StreamId;
 use common::catalog::{Catalog, Kind, expiry_name, import_name, priority_name, snapshot_name};
+use common::internal::{LOOKUP_STREAMS_MAX, Selector};
 use tokio::sync::mpsc;
 
 use crate::own_client::OwnClient;
@@ -105,6 +107,22 @@ impl Lookups {
 
 async fn look_up(cluster: &OwnClient, wanted: BTreeSet<StreamId>) -> Result<Names, String> {
     let client = cluster.try_connect().await.map_err(|error| error.to_string())?;
-    let read = client.handle().catalog(move |catalog| Names::read(catalog, wanted));
-    read.await.map_err(|error| error.to_string())
+    read(client.handle(), wanted).await.map_err(|error| error.to_string())
+}
+
+async fn read(session: &SessionHandle, wanted: BTreeSet<StreamId>) -> Result<Names, client::Error> {
+    let mut names = Names::default();
+    // A companion comes with its owner.
+    for some in Vec::from_iter(wanted).chunks(LOOKUP_STREAMS_MAX / 4) {
+        let selectors = some.iter().copied().map(Selector::Id).chain([Selector::Last]);
+        let (catalog, wanted) = (session.look_up(selectors.collect()).await?, some.iter().copied());
+        let mut found = Names::read(&catalog, wanted.clone().collect());
+        // Only the whole catalog has the names of the streams that the nodes have forgotten.
+        if some.iter().any(|id| catalog.deleted_name(*id) == Some("")) {
+            found = Names::read(&session.catalog(Catalog::clone).await?, wanted.collect());
+        }
+        found.streams.retain(|_, (name, _)| !name.is_empty());
+        names.merge(found);
+    }
+    Ok(names)
 }

@@ -11,7 +11,7 @@ use common::catalog::{Entry, Kind, PREFIX_STREAMS};
 use common::internal::NewStream;
 use common::message::{CommitRequest, Pulled};
 use common::record::{Record, records};
-use common::retention::{Change, Subject};
+use common::retention::{Change, Subject, Value};
 use common::{Code, KeyRange, Message, Ranges, Refusal, StreamId};
 
 use super::keys::{self, Owner};
@@ -55,6 +55,26 @@ struct Judge<'a> {
 
 pub(crate) fn check_message(grants: &Grants, names: &Names, message: &Message) -> Verdict {
     Judge::run(grants, names, |judge| judge.message(message))
+}
+
+/// The names of the cursors that a message creates or moves back.
+pub(crate) fn begun_cursors(message: &Message) -> BTreeSet<String> {
+    let (mut names, mut start) = (BTreeSet::new(), 0);
+    let Some(request) = message.commit_request() else { return names };
+    for section in &request.sections {
+        let bytes = section.bytes as usize;
+        if section.stream == StreamId::RETENTION {
+            let _judged = each_record(request.payload.slice(start, bytes), |record| {
+                let Change { subject, value, .. } = Change::from_record(record)?;
+                if let (Subject::Cursor(name), Some(Value::Begin(_))) = (subject, value) {
+                    names.insert(name);
+                }
+                Ok(())
+            });
+        }
+        start += bytes;
+    }
+    names
 }
 
 /// A pull may have waited for records while the policy changed.
@@ -115,6 +135,7 @@ impl<'a> Judge<'a> {
             }
             Message::ReadRows(read) => self.stream(Read, read.table),
             Message::ReadCatalog(_) => self.stream(Read, StreamId::CATALOG),
+            Message::ReadLedger(_) => self.stream(Read, StreamId::RETENTION),
             Message::Locate(locate) => self.stream(Describe, locate.stream),
             Message::Trim(trim) => self.stream(Admin, trim.stream),
             Message::Status(_) => {

@@ -82,6 +82,17 @@ pub(super) enum Operation {
     Admin,
 }
 
+/// What has an owner.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Named {
+    Cursor,
+    Group,
+    TransactionalId,
+    Stream,
+    /// For the state of its producers.
+    WrittenStream,
+}
+
 impl Policy {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let file: File = toml_file::parse(text)?;
@@ -115,6 +126,25 @@ impl Policy {
             Principal::Joining => self.joining.clone(),
             _ => self.principals.get(principal.name()).unwrap_or(&self.unlisted).clone(),
         }
+    }
+
+    /// The principal with the most exact grant for a name; the last by name among equals.
+    pub(super) fn owner(&self, named: Named, name: &str) -> Option<&str> {
+        let exactness = |pattern: &Pattern| match pattern {
+            Pattern::Exact(exact) => (name == exact).then_some(usize::MAX),
+            Pattern::Prefix(prefix) => name.starts_with(prefix).then_some(prefix.len()),
+        };
+        let matching = self.principals.iter().filter_map(|(principal, grants)| {
+            let (patterns, others): (_, &[_]) = match named {
+                Named::Cursor => (&grants.cursors, &[]),
+                Named::Group => (&grants.groups, &[]),
+                Named::TransactionalId => (&grants.transactional_ids, &[]),
+                Named::Stream => (&grants.admin, &[]),
+                Named::WrittenStream => (&grants.write, &grants.admin),
+            };
+            Some((patterns.iter().chain(others).filter_map(exactness).max()?, principal.as_str()))
+        });
+        matching.max().map(|(_, principal)| principal)
     }
 
     pub(super) fn acls(&self, viewer: &Principal) -> Vec<Acl> {

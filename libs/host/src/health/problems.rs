@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::retention::ENTRIES_MAX;
+use common::retention::CURSORS_MAX;
 use status::{LastError, Level, Problem, Retention, Status};
 
 use super::{Overview, reaches_register};
@@ -322,14 +322,15 @@ impl Problems<'_> {
             let what = format!(
                 "consumers that retain old records and have stopped checkpointing: {count}"
             );
-            let action = "Restart them or drop their cursors; see `millrace cursor list`.";
+            let action = "Restart them or drop their cursors; see `retention.abandoned` in `status -o json`.";
             self.add(Level::Warning, "consumers_abandoned", what, action);
         }
         if let Some(percent @ BUDGET_WARNING_PERCENT..) =
-            highest(|of| of.cursors * 100 / ENTRIES_MAX as u64)
+            highest(|of| of.cursors * 100 / (CURSORS_MAX as u64 / 2))
         {
-            let what =
-                format!("cursors use {percent} % of their budget; at 100 %, new ones are refused");
+            let what = format!(
+                "cursors use {percent} % of one principal's budget; at 100 %, new ones may be refused"
+            );
             let action = "Drop unused cursors, or delete streams; see `millrace cursor list`.";
             self.add(Level::Warning, "cursors_budget", what, action);
         }

@@ -11,7 +11,8 @@ use anyhow::Result;
 use client::Transaction;
 use client::async_client::Client;
 use common::ages::VersionAges;
-use common::retention::{BULK_CHANGES_MAX, Change, Ledger};
+use common::internal::LedgerReplica;
+use common::retention::{BULK_CHANGES_MAX, Change};
 use common::{Knobs, StreamId, Version, WallTime};
 use status::AbandonedConsumer;
 
@@ -126,7 +127,7 @@ impl Abandoned {
     }
 }
 
-fn idle(ledger: &Ledger, now: WallTime, after: Duration) -> BTreeMap<String, Idle> {
+fn idle(ledger: &LedgerReplica, now: WallTime, after: Duration) -> BTreeMap<String, Idle> {
     let of_consumer = |name: &str| {
         let mut idle = Idle { renewed: WallTime(0), positions: BTreeMap::new() };
         for (stream, _) in ledger.streams_of(name) {
@@ -140,7 +141,7 @@ fn idle(ledger: &Ledger, now: WallTime, after: Duration) -> BTreeMap<String, Idl
         }
         Some((name.to_owned(), idle))
     };
-    ledger.consumers().filter_map(of_consumer).collect()
+    ledger.consumers().filter_map(|(name, _)| of_consumer(name)).collect()
 }
 
 const fn idle_for(renewed: WallTime, now: WallTime) -> Duration {
@@ -152,7 +153,7 @@ async fn drop_cursors(client: &Client, name: &str, renewed: WallTime) -> Result<
     let mut dropped_count = 0;
     loop {
         let consumer = name.to_owned();
-        let find = move |ledger: &Ledger| {
+        let find = move |ledger: &LedgerReplica| {
             let mut all = Vec::from_iter(ledger.streams_of(&consumer));
             let is_idle =
                 |id| ledger.inherited_cursor(id, &consumer).is_none_or(|of| of.renewed <= renewed);

@@ -3,13 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::Result;
 use client::PullFrom;
 use client::async_client::Client;
 use common::ages::VersionAges;
+use common::internal::LedgerReplica;
 use common::message::StreamState;
 use common::retention::{Expiry, Policy, Retention};
 use common::{Offset, StreamId, Version};
 use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::wakeups::{Wakeup, Wakeups};
 
 /// For reading the oldest records of some streams, which may be in an archive that is down.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,8 +26,21 @@ pub(super) struct DueStreams {
     described_max: usize,
     /// The floors that all replicas are known to have trimmed through.
     pub(super) carried_out: BTreeMap<StreamId, Version>,
-    /// The oldest record of each stream with an age limit, as of the last pass.
+    /// The oldest record of each stream with an age limit, as of its last description.
     oldest: BTreeMap<StreamId, Oldest>,
+    wakeups: Wakeups,
+}
+
+/// The streams that are due in one pass.
+#[derive(Default)]
+pub(super) struct Selected {
+    pub(super) streams: Vec<StreamId>,
+    /// Those of them that only their cursors release.
+    pub(super) by_cursors: Vec<StreamId>,
+    /// How many streams it has looked at.
+    pub(super) examined_count: usize,
+    /// A description has failed. One log server that is down must not stop the retention on the others.
+    is_blind: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -44,53 +62,96 @@ enum Due {
 }
 
 impl DueStreams {
-    pub(super) const fn new(described_max: usize) -> Self {
-        Self { described_max, carried_out: BTreeMap::new(), oldest: BTreeMap::new() }
+    pub(super) fn new(described_max: usize) -> Self {
+        let (carried_out, oldest, wakeups) = Default::default();
+        Self { described_max, carried_out, oldest, wakeups }
     }
 
+    /// For a node that does not enforce: it would miss what happens meanwhile.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.described_max);
+    }
+
+    /// `committed` is a read version of this pass.
     pub(super) async fn select(
         &mut self,
         client: &Client,
-        ledger: &[(StreamId, Retention)],
+        committed: Version,
         ages: &VersionAges,
+    ) -> Result<Selected> {
+        let awake = self.wakeups.awake(client, committed, ages).await?;
+        let mut selected = Selected { examined_count: awake.len(), ..Selected::default() };
+        let mut read_time = READ_TIMEOUT;
+        for some in awake.chunks(self.described_max).map(<[StreamId]>::to_vec) {
+            // With inherited positions, each checkpoint would raise the floors of idle streams.
+            let stored = move |ledger: &LedgerReplica| {
+                BTreeMap::from_iter(some.into_iter().map(|id| (id, ledger.stored(id))))
+            };
+            let (_, mut ledger) = client.handle().ledger(stored).await?;
+            let times = (committed, ages, &mut read_time);
+            let due = self.select_among(client, &ledger, times, &mut selected.is_blind).await;
+            for (stream, retention) in due.into_iter().filter_map(|id| ledger.remove_entry(&id)) {
+                selected.streams.push(stream);
+                let by_cursors = retention.policy.is_none() && !retention.cursors.is_empty();
+                selected.by_cursors.extend(by_cursors.then_some(stream));
+            }
+            for (stream, retention) in ledger {
+                self.sleep(stream, &retention, ages);
+            }
+        }
+        Ok(selected)
+    }
+
+    async fn select_among(
+        &mut self,
+        client: &Client,
+        ledger: &BTreeMap<StreamId, Retention>,
+        (committed, ages, read_time): (Version, &VersionAges, &mut Duration),
+        is_blind: &mut bool,
     ) -> Vec<StreamId> {
-        self.carried_out.retain(|stream, _| ledger.binary_search_by_key(stream, |of| of.0).is_ok());
-        let (mut due, mut undecided) = (Vec::new(), Vec::new());
+        let (mut due, mut undecided, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         for (stream, retention) in ledger {
-            match judge(retention, self.carried_out.get(stream).copied().unwrap_or_default(), ages)
-            {
+            let carried_out = self.carried_out.get(stream).copied().unwrap_or_default();
+            match judge(retention, carried_out, ages) {
                 Due::No => {}
                 Due::Yes => due.push(*stream),
                 Due::If { expired, bytes } => undecided.push((*stream, expired, bytes)),
             }
         }
-        let (earlier, mut unread) = (std::mem::take(&mut self.oldest), Vec::new());
-        for (index, some) in undecided.chunks(self.described_max).enumerate() {
-            // One log server that is down must not stop the retention on the others.
-            let Ok(states) = client.describe_streams(some.iter().map(|of| of.0)).await else {
-                due.extend(undecided[index * self.described_max..].iter().map(|of| of.0));
-                break;
+        let streams = Vec::from_iter(undecided.iter().map(|of| of.0));
+        let states = match *is_blind || streams.is_empty() {
+            true => None,
+            false => client.describe_at(streams.clone(), committed).await.ok(),
+        };
+        let Some(states) = states else {
+            *is_blind |= !streams.is_empty();
+            return [due, streams].concat();
+        };
+        for (state, (stream, expired, bytes)) in states.into_iter().zip(undecided) {
+            let known = self.oldest.remove(&stream).filter(|of| of.offset == state.first_offset);
+            if state.first_offset == state.next_offset {
+                continue;
+            }
+            let is_only = state.first_offset.plus(1) == state.next_offset;
+            let version = if is_only {
+                state.last_version
+            } else {
+                known.map_or(Version::ZERO, |of| of.version)
             };
-            for (state, &(stream, expired, bytes)) in states.into_iter().zip(some) {
-                if state.first_offset == state.next_offset {
-                    continue;
-                }
-                let known = earlier.get(&stream).filter(|of| of.offset == state.first_offset);
-                let version = known.map_or(Version::ZERO, |of| of.version);
-                let oldest = Oldest { offset: state.first_offset, version };
-                self.oldest.extend(expired.map(|_| (stream, oldest)));
-                if bytes.is_some_and(|bytes| state.bytes >= bytes) {
-                    due.push(stream);
-                } else if known.is_some() && version == Version::ZERO {
-                    // The last pass has dropped nothing, so the next ones may well find nothing either.
-                    unread.extend(expired.map(|expired| (state, expired)));
-                } else if expired >= Some(version) {
-                    due.push(stream);
-                }
+            self.oldest
+                .extend(expired.map(|_| (stream, Oldest { offset: state.first_offset, version })));
+            if bytes.is_some_and(|bytes| state.bytes >= bytes) {
+                due.push(stream);
+            } else if known.is_some() && version == Version::ZERO {
+                // The last pass has dropped nothing, so the next ones may well find nothing either.
+                unread.extend(expired.map(|expired| (state, expired)));
+            } else if expired >= Some(version) {
+                due.push(stream);
             }
         }
-        let _timed_out =
-            tokio::time::timeout(READ_TIMEOUT, self.read_oldest(client, &unread)).await;
+        let began = Instant::now();
+        let _timed_out = tokio::time::timeout(*read_time, self.read_oldest(client, &unread)).await;
+        *read_time = read_time.saturating_sub(began.elapsed());
         unread.retain(|(state, expired)| self.oldest[&state.stream].version <= *expired);
         due.extend(unread.iter().map(|(state, _)| state.stream));
         due
@@ -104,6 +165,36 @@ impl DueStreams {
         for some in states.chunks(READS_MAX) {
             self.oldest.extend(join_all(some.iter().map(read)).await.into_iter().flatten());
         }
+    }
+
+    /// For a stream that [`DueStreams::select_among`] has just found not to be due.
+    fn sleep(&mut self, stream: StreamId, retention: &Retention, ages: &VersionAges) {
+        if retention.floor == Version::ZERO {
+            self.carried_out.remove(&stream);
+        }
+        let is_described =
+            matches!(judge(retention, Version::MAX, ages), Due::If { expired: Some(_), .. });
+        if !is_described {
+            self.oldest.remove(&stream);
+        }
+        let oldest = is_described.then(|| self.oldest.get(&stream).map(|of| of.version));
+        self.wakeups.sleep(stream, wakeup(retention, oldest));
+    }
+}
+
+/// `oldest` is `None` if the stream was not described for its age limit, and else has the version of its
+/// first record, if any.
+fn wakeup(retention: &Retention, oldest: Option<Option<Version>>) -> Wakeup {
+    let (Policy { age_ms, bytes }, released) =
+        (retention.policy, retention.allowed(Some(Version::MAX)));
+    if released <= retention.floor {
+        return Wakeup::default();
+    }
+    let first = oldest.unwrap_or(Some(retention.floor.plus(1))).filter(|_| age_ms > 0);
+    Wakeup {
+        // A cursor that holds it must change first.
+        expiry: first.filter(|first| *first <= released).map(|first| (first, age_ms)),
+        on_record: (age_ms > 0 && first.is_none()) || (1..Policy::UNLIMITED.bytes).contains(&bytes),
     }
 }
 
@@ -170,6 +261,29 @@ mod tests {
             let retention =
                 Retention { cursors: cursor.into_iter().collect(), policy, floor: Version(10) };
             assert_eq!(judge(&retention, Version(carried_out), &ages), expected, "{retention:?}");
+        }
+    }
+
+    #[test]
+    fn a_stream_sleeps_until_its_oldest_record_expires_or_it_gets_one() {
+        // The floor is v10.
+        for ((age_ms, bytes), cursor, oldest, expected) in [
+            ((0, 0), None, None, (None, false)),
+            ((0, u64::MAX), None, None, (None, false)),
+            ((0, 7), None, None, (None, true)),
+            ((0, 7), Some(10), None, (None, false)),
+            ((5, 0), None, None, (Some(11), false)),
+            ((5, 0), None, Some(None), (None, true)),
+            ((5, 7), Some(30), Some(Some(30)), (Some(30), true)),
+            ((5, 0), Some(29), Some(Some(30)), (None, false)),
+        ] {
+            let cursor =
+                cursor.map(|at| ("c".to_owned(), Cursor::on_snapshot(Version(at), Version::ZERO)));
+            let policy = Policy { age_ms, bytes };
+            let retention =
+                Retention { cursors: cursor.into_iter().collect(), policy, floor: Version(10) };
+            let Wakeup { expiry, on_record } = wakeup(&retention, oldest.map(|of| of.map(Version)));
+            assert_eq!((expiry.map(|of| of.0.0), on_record), expected, "{retention:?}, {oldest:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Enforces retention: a client of the node itself, on a thread of its own.
 //!
 //! ```text
-//!  each PASS   list the ledger --> for each stream that is due: enforce, IN_FLIGHT at a time
+//!  each PASS   follow the ledger --> for each stream that is due: enforce, IN_FLIGHT at a time
 //!              node of the first proxy: does it       others: only look, for the alarm of the overdue
 //!              at the end: purge deleted streams, tidy the ledger, look for abandoned consumers
 //!
@@ -18,14 +18,17 @@
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use client::Enforced;
 use client::async_client::{Client, Tidied};
-use client::internal::unseen_streams;
-use common::retention::{Expiry, Ledger, Retention};
-use common::{Halt, NodeId, StreamId, Version};
+use client::internal::{take_ledger_changes, unseen_streams};
+use common::internal::LedgerReplica;
+use common::message::ReadLedger;
+use common::retention::{CURSORS_MAX, Expiry};
+use common::{Code, Endpoint, Halt, NodeId, Refusal, StreamId, Version};
 use status::Status;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
@@ -35,10 +38,12 @@ use super::ages::AgesFile;
 use super::audit::AuditRetention;
 use super::config::Config;
 use super::due::DueStreams;
+use super::forwarded::{Forwarded, Queues};
 use super::groups::Groups;
 use super::purge::Purge;
-use super::service::Service;
-use super::tables;
+use super::service::{Service, ServiceEvent};
+use super::{ledger_reads, tables};
+use crate::access::Access;
 use crate::clock::elapsed_ms;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
@@ -58,6 +63,9 @@ const RETRY: Duration = Duration::from_secs(1);
 struct Passes {
     node: NodeId,
     cluster: OwnClient,
+    access: Option<Access>,
+    /// Until it has connected.
+    lookups: Option<Queues<ReadLedger>>,
     /// Between two passes.
     interval: Duration,
     /// With an archive, its grace period.
@@ -77,6 +85,18 @@ pub(super) struct Enforcer {
     /// The thread takes them when the first epoch serves.
     passes: Option<Passes>,
     running: Option<(Arc<Mutex<Report>>, Worker)>,
+    lookups: Forwarded<ReadLedger>,
+}
+
+/// What every node's pass takes from the ledger.
+struct Summary {
+    held_count: usize,
+    cursor_count: usize,
+    highest_floor: Version,
+    /// The cursors that hold their data although their lease is over.
+    overdue: Vec<status::OverdueCursor>,
+    /// The number of cursors of each name, if an owner may have more than its share.
+    consumers: Vec<(String, usize)>,
 }
 
 /// What the last pass found.
@@ -87,11 +107,20 @@ struct Report {
 }
 
 impl Enforcer {
-    pub(super) fn new(node: NodeId, config: &Config, ages: AgesFile, cluster: OwnClient) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        config: &Config,
+        ages: AgesFile,
+        access: Option<&Access>,
+        cluster: OwnClient,
+    ) -> Self {
+        let (lookups, queues) = Forwarded::new("lookups in the ledger");
         let described_max = config.knobs.pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
         let passes = Passes {
             node,
             cluster,
+            access: access.cloned(),
+            lookups: Some(queues),
             interval: config.retention_pass,
             compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
             ages,
@@ -103,7 +132,15 @@ impl Enforcer {
             duty: watch::Sender::new(None),
             report: Arc::default(),
         };
-        Self { passes: Some(passes), running: None }
+        Self { passes: Some(passes), running: None, lookups }
+    }
+
+    pub(super) fn submit(&mut self, client: Endpoint, read: &ReadLedger) -> Result<(), Refusal> {
+        ledger_reads::check(read)?;
+        if self.running.is_none() {
+            return Err(Refusal::new(Code::Recovering, "no epoch has served on this node"));
+        }
+        self.lookups.submit(client, read.clone())
     }
 }
 
@@ -116,6 +153,10 @@ impl Service for Enforcer {
             Err(error) => tracing::error!("retention is not enforced: {error:#}"),
         }
         Ok(())
+    }
+
+    fn poll_event(&mut self, cx: &mut task::Context<'_>) -> Option<ServiceEvent> {
+        self.lookups.poll_event(cx)
     }
 
     fn report(&self, status: &mut Status) {
@@ -132,7 +173,7 @@ impl Passes {
         // Once connected, it finds its way back by itself. Files of certificates are read once, as by the
         // node.
         let mut client = None;
-        let groups = Rc::<Groups>::default();
+        let groups = Rc::new(Groups::new(self.cluster.catalog().clone()));
         self.served_since = Instant::now();
         loop {
             let passed = match &client {
@@ -144,6 +185,8 @@ impl Passes {
                         let groups = Rc::clone(&groups);
                         spawn_local(tables::compact(connected.clone(), groups, duty, lag_max));
                         spawn_local(tables::expire(connected.clone(), self.duty.subscribe()));
+                        let lookups = self.lookups.take().expect("it connects once");
+                        spawn_local(ledger_reads::serve(connected.clone(), lookups));
                         client = Some(connected);
                         continue;
                     }
@@ -164,21 +207,21 @@ impl Passes {
     }
 
     async fn pass(&mut self, client: &Client, groups: &Groups) -> Result<()> {
-        // With inherited positions, each checkpoint would raise the floors of idle streams.
-        let stored =
-            |ledger: &Ledger| Vec::from_iter(ledger.iter().map(|(id, of)| (id, of.clone())));
         let looked =
-            async { Ok((client.cluster().await?, client.handle().ledger(stored).await?)) }.await;
-        let (view, (committed, all)) =
+            async { Ok((client.cluster().await?, client.handle().ledger(Summary::of).await?)) }
+                .await;
+        let (view, (committed, summary)) =
             looked.inspect_err(|_: &anyhow::Error| self.served_since = Instant::now())?;
         self.ages.observe(committed);
         let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == self.node);
         self.duty.send_replace(enforces.then(|| self.ages.ages()));
-        let (cursors, overdue) = overdue(&all);
+        let Summary { held_count, cursor_count, highest_floor, overdue, consumers } = summary;
+        if let Some(access) = &self.access {
+            access.count_cursors(consumers);
+        }
         with(&self.report, |report| {
             report.found.enforces = enforces;
-            report.found.streams =
-                all.iter().filter(|(_, retention)| is_held(retention)).count() as u64;
+            report.found.streams = held_count as u64;
             let count = overdue.len() as u64;
             if count > report.found.overdue_cursors {
                 tracing::warn!(
@@ -186,14 +229,18 @@ impl Passes {
                     "{count} cursors with expired leases are retaining data"
                 );
             }
-            report.found.cursors = cursors;
+            report.found.cursors = cursor_count as u64;
             report.found.overdue_cursors = count;
             report.found.overdue = overdue.into_iter().take(NAMED_MAX).collect();
         });
         let mut failed = None;
         if enforces {
-            let due = self.due.select(client, &all, &self.ages.ages()).await;
-            let passed = groups.passed(client, &all).await;
+            let selected = self.due.select(client, committed, &self.ages.ages()).await?;
+            with(&self.report, |report| {
+                report.found.streams_examined += selected.examined_count as u64
+            });
+            let (due, passed) =
+                (selected.streams, groups.passed(client, &selected.by_cursors).await);
             // Policies are enforced even if the groups' offsets are unknown.
             let known = passed.as_ref().ok();
             let read_through = |stream| {
@@ -214,8 +261,10 @@ impl Passes {
             }
         } else {
             self.report_abandoned(Vec::new(), 0);
+            self.due.reset();
+            take_ledger_changes(client.handle()).await?;
         }
-        let floor = all.iter().map(|(_, of)| of.floor).fold(self.purge.highest_floor, Version::max);
+        let floor = highest_floor.max(self.purge.highest_floor);
         let audited = self.audit.pass(client, (&view, committed), floor, &self.ages.ages()).await;
         failed = failed.or(audited.err());
         with(&self.report, |report| report.found.audit_differs = self.audit.differs());
@@ -236,6 +285,7 @@ impl Passes {
             if count > report.found.abandoned_consumers {
                 tracing::warn!(
                     code = "consumers_abandoned",
+                    consumers = ?Vec::from_iter(abandoned.iter().take(10).map(|of| &of.consumer)),
                     "{count} idle consumers are retaining data"
                 );
             }
@@ -281,11 +331,6 @@ impl Passes {
     }
 }
 
-/// Whether a stream has a cursor or a policy.
-pub(super) fn is_held(retention: &Retention) -> bool {
-    !retention.cursors.is_empty() || !retention.policy.is_none()
-}
-
 async fn tidy(client: &Client) -> Result<()> {
     for _ in 0..TIDY_STEPS_MAX {
         if client.tidy_retention().await? == Tidied::Done {
@@ -295,25 +340,23 @@ async fn tidy(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// How many cursors there are, and those that hold their data although their lease is over.
-fn overdue(all: &[(StreamId, Retention)]) -> (u64, Vec<status::OverdueCursor>) {
-    let now = super::wall();
-    let (mut count, mut overdue) = (0, Vec::new());
-    for (stream, retention) in all {
-        count += retention.cursors.len() as u64;
-        for (name, cursor) in &retention.cursors {
-            let Some(overdue_ms) = cursor.overdue_ms(now) else { continue };
-            if cursor.expiry == Expiry::Hold {
-                overdue.push(status::OverdueCursor {
-                    stream: stream.0,
-                    cursor: name.clone(),
-                    through: cursor.through.0,
-                    overdue_ms,
-                });
-            }
+impl Summary {
+    fn of(ledger: &LedgerReplica) -> Self {
+        let (now, cursor_count) = (super::wall(), ledger.cursor_count());
+        let overdue = ledger.leased().filter_map(|(stream, name, cursor)| {
+            let overdue_ms = cursor.overdue_ms(now).filter(|_| cursor.expiry == Expiry::Hold)?;
+            let (stream, through) = (stream.0, cursor.through.0);
+            Some(status::OverdueCursor { stream, cursor: name.to_owned(), through, overdue_ms })
+        });
+        let consumers = ledger.consumers().take_while(|_| cursor_count >= CURSORS_MAX / 2);
+        Self {
+            held_count: ledger.held_count(),
+            cursor_count,
+            highest_floor: ledger.highest_floor(),
+            overdue: overdue.collect(),
+            consumers: consumers.map(|(name, count)| (name.to_owned(), count)).collect(),
         }
     }
-    (count, overdue)
 }
 
 fn with<R>(report: &Mutex<Report>, change: impl FnOnce(&mut Report) -> R) -> R {

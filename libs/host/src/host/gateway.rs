@@ -15,7 +15,7 @@ use super::credentials::Credentials;
 use super::network::{Network, raise_open_files_limit};
 use super::service::{ListenerTls, Service};
 use crate::access::KafkaAdmission;
-use crate::own_client::OwnClient;
+use crate::own_client::{NodeCatalog, OwnClient};
 
 /// What `millrace serve` was told about the gateway.
 #[derive(Clone)]
@@ -36,6 +36,7 @@ pub(super) struct Gateway {
     address: SocketAddr,
     advertised: String,
     admission: Arc<KafkaAdmission>,
+    catalog: NodeCatalog,
     state: State,
 }
 
@@ -92,7 +93,8 @@ impl Gateway {
             revocation: credentials.revocation().clone(),
             pulls_waiting_max: host.knobs.pulls_waiting_max,
         });
-        Ok(Self { address, advertised, admission, state: State::Bound(socket, options) })
+        let catalog = client.catalog().clone();
+        Ok(Self { address, advertised, admission, catalog, state: State::Bound(socket, options) })
     }
 
     pub(super) const fn address(&self) -> SocketAddr {
@@ -112,7 +114,14 @@ impl Service for Gateway {
         };
         let policy =
             self.admission.access.clone().map(|access| Arc::new(access) as Arc<dyn Policy>);
-        let listener = Listener::start_with(socket, options, policy, Some(self.admission.clone()))
+        let (catalog, access) = (self.catalog.clone(), self.admission.access.clone());
+        let prepare = Box::new(move |gateway: &kafka::Gateway| {
+            gateway.set_catalog_source(catalog.source());
+            access.into_iter().for_each(|access| gateway.set_owners(access.kafka_owners()));
+        });
+        let node =
+            kafka_listener::Node { policy, admission: Some(self.admission.clone()), prepare };
+        let listener = Listener::start_in_node(socket, options, node)
             .map_err(|error| Halt { reason: "kafka_address", detail: error.to_string() })?;
         self.state = State::Serving(listener);
         Ok(())

@@ -6,29 +6,32 @@ use std::collections::BTreeMap;
 use anyhow::{Result, anyhow};
 use client::async_client::Client;
 use common::message::Place;
-use common::retention::Retention;
 use common::{Offset, StreamId, Version};
 use kafka::report::GroupOffsets;
 use kafka_listener::TokioRuntime;
 
+use crate::own_client::NodeCatalog;
+
 /// Follows the gateways' state from the first pass that needs it.
-#[derive(Default)]
-pub(super) struct Groups(OnceCell<GroupOffsets>);
+pub(super) struct Groups(OnceCell<GroupOffsets>, NodeCatalog);
 
 impl Groups {
-    /// For each stream with cursors, the last version that all of its groups have passed, if that is known.
+    pub(super) const fn new(catalog: NodeCatalog) -> Self {
+        Self(OnceCell::new(), catalog)
+    }
+
+    /// For each of the streams, the last version that all of its groups have passed, if that is known.
     pub(super) async fn passed(
         &self,
         client: &Client,
-        all: &[(StreamId, Retention)],
+        streams: &[StreamId],
     ) -> Result<BTreeMap<StreamId, Version>> {
         let mut passed = BTreeMap::new();
-        let with_cursors = || all.iter().filter(|(_, retention)| !retention.cursors.is_empty());
-        if with_cursors().next().is_none() {
+        if streams.is_empty() {
             return Ok(passed);
         }
         let lowest = self.lowest(client).await?;
-        for (stream, _) in with_cursors() {
+        for stream in streams {
             let Some(offset) = lowest.get(stream) else {
                 passed.insert(*stream, Version::MAX);
                 continue;
@@ -43,11 +46,14 @@ impl Groups {
 
     /// The lowest committed offset of each stream that has one.
     pub(super) async fn lowest(&self, client: &Client) -> Result<BTreeMap<StreamId, Offset>> {
-        // Following the state takes a replica of the catalog.
         if self.0.get().is_none() && client.find_stream(kafka::STATE_STREAM).await?.is_none() {
             return Ok(BTreeMap::new());
         }
-        let open = || GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
+        let open = || {
+            let offsets = GroupOffsets::new(client.handle().clone(), TokioRuntime::new());
+            offsets.set_catalog_source(self.1.source());
+            offsets
+        };
         let lowest = self.0.get_or_init(open).lowest().await;
         lowest.map_err(|failure| anyhow!("the offsets of Kafka groups: {failure}"))
     }

@@ -166,44 +166,50 @@ impl Peers {
         let caller = self.get(id)?.caller.as_ref()?;
         let guard = self.guard.as_ref().expect("only a policy makes callers");
         let grants = guard.access.grants(&caller.principal);
-        let refusal =
-            match (access::check_message(&grants, &guard.names, &envelope.message), lookup) {
-                (Verdict::Allowed, _) => {
-                    let throttle = self.throttle(id).expect("each caller has one");
-                    match throttle.handle_request(&mut envelope, machine.knobs()) {
-                        Inbound::Dispatch => return Some(envelope),
-                        Inbound::Ignore => return None,
-                        Inbound::Refuse(refusal) => refusal,
+        let mut verdict = access::check_message(&grants, &guard.names, &envelope.message);
+        if verdict == Verdict::Allowed
+            && let Err(refusal) =
+                guard.access.admit_cursors(|| access::begun_cursors(&envelope.message))
+        {
+            verdict = Verdict::Invalid(refusal);
+        }
+        let refusal = match (verdict, lookup) {
+            (Verdict::Allowed, _) => {
+                let throttle = self.throttle(id).expect("each caller has one");
+                match throttle.handle_request(&mut envelope, machine.knobs()) {
+                    Inbound::Dispatch => return Some(envelope),
+                    Inbound::Ignore => return None,
+                    Inbound::Refuse(refusal) => refusal,
+                }
+            }
+            (Verdict::Denied(_), _)
+                if caller.principal == Principal::Joining && !machine.is_serving() =>
+            {
+                let detail = "this node may not know all members yet";
+                Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
+            }
+            (Verdict::Denied(denied), _) => guard.access.deny(caller, &denied),
+            (Verdict::Invalid(refusal), _) => refusal,
+            (Verdict::NeedsNames(streams), Some(Ok(()))) => {
+                let stream = streams.first().expect("at least one is missing");
+                Refusal::new(Code::UnknownStream, format!("stream {stream} does not exist"))
+            }
+            (Verdict::NeedsNames(_), Some(Err(why))) => {
+                let detail = format!("cannot read the catalog to check permissions: {why}");
+                Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
+            }
+            (Verdict::NeedsNames(streams), None) => {
+                let guard = self.guard.as_mut().expect("it was just used");
+                match guard.reserve(id, held_bytes(&envelope.message, streams.len())) {
+                    Ok(()) => {
+                        guard.wanted.extend(streams);
+                        guard.held.push((id, envelope));
+                        return None;
                     }
+                    Err(refusal) => refusal,
                 }
-                (Verdict::Denied(_), _)
-                    if caller.principal == Principal::Joining && !machine.is_serving() =>
-                {
-                    let detail = "this node may not know all members yet";
-                    Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
-                }
-                (Verdict::Denied(denied), _) => guard.access.deny(caller, &denied),
-                (Verdict::Invalid(refusal), _) => refusal,
-                (Verdict::NeedsNames(streams), Some(Ok(()))) => {
-                    let stream = streams.first().expect("at least one is missing");
-                    Refusal::new(Code::UnknownStream, format!("stream {stream} does not exist"))
-                }
-                (Verdict::NeedsNames(_), Some(Err(why))) => {
-                    let detail = format!("cannot read the catalog to check permissions: {why}");
-                    Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
-                }
-                (Verdict::NeedsNames(streams), None) => {
-                    let guard = self.guard.as_mut().expect("it was just used");
-                    match guard.reserve(id, held_bytes(&envelope.message, streams.len())) {
-                        Ok(()) => {
-                            guard.wanted.extend(streams);
-                            guard.held.push((id, envelope));
-                            return None;
-                        }
-                        Err(refusal) => refusal,
-                    }
-                }
-            };
+            }
+        };
         match (&envelope.message, envelope.message.commit_request()) {
             (_, Some(request)) => {
                 let message = transaction::refused(request, &refusal).into();

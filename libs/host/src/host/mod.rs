@@ -17,11 +17,14 @@ mod disk;
 mod due;
 mod enforcer;
 mod expiry;
+mod forwarded;
 mod gateway;
 mod groups;
 mod guard;
 mod http;
 mod idle;
+mod last_cursors;
+mod ledger_reads;
 mod machine;
 mod mesh;
 mod monitor;
@@ -41,6 +44,7 @@ mod table_reads;
 mod tables;
 mod throttle;
 mod timers;
+mod wakeups;
 mod watch;
 
 #[doc(hidden)]

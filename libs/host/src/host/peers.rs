@@ -375,6 +375,10 @@ impl Peers {
     fn send_now(&mut self, id: ConnectionId, envelope: &Envelope) {
         let Some(known) = self.connections.get_mut(&id) else { return };
         if envelope.message.protocol() > known.protocol {
+            if let Message::PagedCopy(paged) = &envelope.message {
+                let message = paged.clone().without_pages();
+                return self.send_now(id, &Envelope { message, ..*envelope });
+            }
             let (name, protocol) = (envelope.message.name(), known.protocol);
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
             if known.is_client {
@@ -421,6 +425,10 @@ impl Peers {
             Message::CatalogExcerpt(excerpt) => {
                 let connection = known.connection.clone();
                 self.send_or_refuse(&connection, envelope, excerpt.request, excerpt.bytes());
+            }
+            Message::LedgerExcerpt(excerpt) => {
+                let connection = known.connection.clone();
+                self.send_or_refuse(&connection, envelope, excerpt.request, excerpt.records.len());
             }
             _ => send_on(&known.connection, envelope),
         }

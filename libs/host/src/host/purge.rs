@@ -2,22 +2,21 @@
 //! deletes orphaned snapshot streams. All work is derived from the log, so any node can resume it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use client::Transaction;
 use client::async_client::Client;
-use client::internal::last_cursors_catalog;
 use common::catalog::DELETIONS_MAX;
-use common::internal::{Selector, last_floor};
+use common::internal::{LedgerReplica, Selector, last_floor};
 use common::message::StreamState;
 use common::record::Record;
-use common::retention::{Change, Ledger, Policy, Retention};
+use common::retention::{Change, Policy, Retention};
 use common::{StreamId, Version};
 use tokio::task::JoinSet;
 
 use super::deletions::Deletions;
-use super::enforcer::{IN_FLIGHT, is_held};
+use super::enforcer::IN_FLIGHT;
+use super::last_cursors;
 
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
 const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
@@ -50,16 +49,15 @@ impl Purge {
             return result;
         }
         let (mut due, streams) = (Vec::from_iter(self.due.iter().copied()), self.due.clone());
-        let select = move |ledger: &Ledger| {
-            BTreeMap::from_iter(
-                streams.into_iter().filter_map(|id| Some((id, ledger.stream(id)?.clone()))),
-            )
+        let select = move |ledger: &LedgerReplica| {
+            let known = streams.into_iter().filter(|id| ledger.contains(*id));
+            BTreeMap::from_iter(known.map(|id| (id, ledger.stored(id))))
         };
         let (_, ledger) = client.handle().ledger(select).await?;
         let has_cursors =
             |stream: &StreamId| ledger.get(stream).is_some_and(|of| !of.cursors.is_empty());
         if due.iter().any(has_cursors)
-            && let Err(error) = self.record_last_cursors(client).await
+            && let Err(error) = last_cursors::record(client, &self.due, self.described_max).await
         {
             due.retain(|stream| !has_cursors(stream));
             result = Err(error);
@@ -93,33 +91,6 @@ impl Purge {
         }
         result.context("purging deleted streams")
     }
-
-    /// Records the cursors that a subscription by prefix needs to notice deleted records: each one
-    /// with unread records, and one for a position at which its consumer has no live cursor.
-    async fn record_last_cursors(&self, client: &Client) -> Result<()> {
-        let due = Arc::new(self.due.clone());
-        let (_, ledger) =
-            client.handle().ledger(move |ledger| ledger.positions(None, &due)).await?;
-        let catalog = last_cursors_catalog(client.handle(), &ledger).await?;
-        let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
-        let live = live.flat_map(|(_, retention)| &retention.cursors);
-        let mut positions =
-            BTreeSet::from_iter(live.map(|(name, cursor)| (name.as_str(), cursor.through)));
-        let remaining = catalog.remaining_cursors(&ledger);
-        for cursors in remaining.chunks(self.described_max) {
-            let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
-            let states = client.describe_streams(Vec::from_iter(streams)).await?;
-            let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
-            for (name, cursor) in cursors {
-                let is_new = cursor.checkpoint > Version::ZERO
-                    && positions.insert((name, cursor.checkpoint));
-                if is_new || cursor.checkpoint < ends[&cursor.stream] {
-                    client.handle().ensure_internal(cursor.name(name)).await?;
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 async fn delete_orphans(client: &Client) -> Result<()> {
@@ -137,7 +108,7 @@ async fn purge(client: Client, state: StreamState, retention: Retention) -> Resu
     if !client.handle().look_up(vec![Selector::Deleted(stream)]).await?.is_deleted(stream) {
         return Ok(stream);
     }
-    if is_held(&retention) {
+    if !retention.cursors.is_empty() || !retention.policy.is_none() {
         // `drop_cursor` would end a subscription by prefix with its last stream.
         let drops =
             retention.cursors.keys().map(|name| Change::drop_cursor(stream, name).to_record());

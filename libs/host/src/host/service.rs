@@ -40,8 +40,8 @@ pub(super) trait Service {
 pub(super) enum ServiceEvent {
     Status(StatusRequest),
     Names(Result<Names, String>),
-    /// Responses for clients.
-    Rows(Vec<(Endpoint, Message)>),
+    /// For clients.
+    Responses(Vec<(Endpoint, Message)>),
     Archive(ArchiveRequestId, Response),
     /// The start or the stop of the node may be able to go on.
     Progress,

@@ -5,6 +5,7 @@ use std::task::Poll;
 
 use anyhow::Result;
 use common::{Knobs, NodeId};
+use node::Node;
 use table_store::DiskStore;
 
 use super::ages::AgesFile;
@@ -23,14 +24,14 @@ use crate::access::Lookups;
 use crate::own_client::OwnClient;
 
 pub(super) struct Services {
-    // The loop sends requests to these three.
+    // The loop sends requests to these four.
     pub(super) tables: TableReads,
     pub(super) names: Option<Lookups>,
     pub(super) archive: Option<ArchiveThreads>,
+    pub(super) enforcer: Option<Enforcer>,
     http: Option<Http>,
     gateway: Option<Gateway>,
     api: Option<Api>,
-    enforcer: Option<Enforcer>,
     /// Never connects. Each service gets another one.
     client: OwnClient,
 }
@@ -56,7 +57,7 @@ impl Services {
     ) -> Result<Self> {
         let http = |options| Http::start(options, credentials, monitor, client.another());
         let archive = |options| ArchiveThreads::start(node, options, config, client.another());
-        let enforcer = || Enforcer::new(node, config, ages, client.another());
+        let enforcer = || Enforcer::new(node, config, ages, credentials.access(), client.another());
         let store = DiskStore::new(&config.directory, config.disk.reserve_free_bytes);
         Ok(Self {
             names: credentials.access().map(|_| Lookups::start(client.another())).transpose()?,
@@ -99,6 +100,10 @@ impl Services {
             kafka: self.gateway.as_ref().map(Gateway::advertised),
             api: self.api.as_ref().map(Api::address),
         }
+    }
+
+    pub(super) fn share_catalog(&self, node: &Node) {
+        self.client.catalog().replace(node::internal::catalog(node));
     }
 
     pub(super) fn gateway_address(&self) -> Option<SocketAddr> {

@@ -168,6 +168,8 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Time since the last retention pass";
     "millrace_retention_streams": Gauge(status.retention.as_ref()?.streams),
         "Streams with a cursor or a retention policy";
+    "millrace_retention_streams_examined_total": Counter(status.retention.as_ref()?.streams_examined),
+        "Streams that retention passes have looked at";
     "millrace_retention_cursors": Gauge(status.retention.as_ref()?.cursors),
         "Cursors of all streams";
     "millrace_retention_overdue_cursors": Gauge(status.retention.as_ref()?.overdue_cursors),

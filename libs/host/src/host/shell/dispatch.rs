@@ -179,6 +179,14 @@ impl Shell {
             }
             return;
         }
+        if let (Message::ReadLedger(read), Some(enforcer)) =
+            (&envelope.message, &mut self.services.enforcer)
+        {
+            if let Err(refusal) = enforcer.submit(envelope.from, read) {
+                self.peers.refuse(envelope.from, read.request, refusal);
+            }
+            return;
+        }
         if let (Message::Status(status), Role::Node) = (&envelope.message, envelope.to.role) {
             return self.handle_status(envelope.from, status.request);
         }

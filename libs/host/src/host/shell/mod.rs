@@ -209,6 +209,7 @@ impl Shell {
         if self.monitor.take_due(now) {
             self.observe(now);
         }
+        self.services.share_catalog(self.machine.node());
         if let Some(snapshot) = self.machine.catalog_snapshot() {
             self.catalog_file.save_if_due(snapshot);
         }
@@ -242,6 +243,7 @@ impl Shell {
             // The archiver must know of this node's evictions.
             self.observe(Instant::now());
         }
+        self.services.share_catalog(self.machine.node());
         let started = self.services.all().try_for_each(|service| service.serve());
         self.halt_on_error(started);
         true
@@ -265,7 +267,7 @@ impl Shell {
                 let held = guard.finish_lookup(found);
                 self.authorize(held);
             }
-            ServiceEvent::Rows(responses) => {
+            ServiceEvent::Responses(responses) => {
                 let from = self.peers.me.endpoint(Role::Node);
                 for (to, message) in responses {
                     self.peers.send(&Envelope { from, to, epoch: Epoch::ZERO, message });

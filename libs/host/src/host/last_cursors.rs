@@ -1,0 +1,90 @@
+//! Records where consumers were in deleted streams, so that a subscription by prefix notices what it missed.
+//!
+//! Releases up to 0.3.0 have no main cursor, and also derive their position from these records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use client::Client;
+use client::internal::last_cursors_catalog;
+use common::catalog::{Catalog, DELETIONS_MAX};
+use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
+use common::{StreamId, Version};
+
+/// One lookup returns them all.
+const RECORDED_MAX: usize = LOOKUP_STREAMS_MAX / 2;
+
+/// Records each cursor on `deleted` that has unread records. For a consumer without a main cursor, it also
+/// records one for a position at which that has no live cursor. `described_max` streams fit a request.
+pub(super) async fn record(
+    client: &Client,
+    deleted: &BTreeSet<StreamId>,
+    described_max: usize,
+) -> Result<()> {
+    let deleted = deleted.clone();
+    let select = move |ledger: &LedgerReplica| {
+        let cursors =
+            || deleted.iter().flat_map(|id| ledger.consumers_of(*id).map(|name| (*id, name)));
+        let names = BTreeSet::from_iter(cursors().map(|(_, name)| &**name));
+        let of_subscriptions =
+            cursors().filter(|(id, name)| ledger.tags(*id, name).subscription.is_some());
+        (
+            ledger.positions(names, &deleted),
+            BTreeSet::from_iter(of_subscriptions.map(|(id, name)| (id, name.clone()))),
+        )
+    };
+    let (_, (ledger, of_subscriptions)) = client.handle().ledger(select).await?;
+    let catalog = last_cursors_catalog(client.handle(), &ledger).await?;
+    let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
+    let live = live.flat_map(|(_, retention)| &retention.cursors);
+    let mut positions =
+        BTreeSet::from_iter(live.map(|(name, cursor)| (name.as_str(), cursor.through)));
+    let remaining = catalog.remaining_cursors(&ledger);
+    for cursors in remaining.chunks(described_max) {
+        let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
+        let states = client.describe_streams(Vec::from_iter(streams)).await?;
+        let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
+        let needed = cursors.iter().filter(|(name, cursor)| {
+            let is_new = cursor.checkpoint > Version::ZERO
+                && !of_subscriptions.contains(&(cursor.stream, (*name).into()))
+                && positions.insert((name, cursor.checkpoint));
+            is_new || cursor.checkpoint < ends[&cursor.stream]
+        });
+        let create =
+            needed.map(|(name, cursor)| client.handle().ensure_internal(cursor.name(name)));
+        futures_util::future::try_join_all(create).await?;
+    }
+    expire(client).await
+}
+
+/// Deletes the records beyond the limit.
+async fn expire(client: &Client) -> Result<()> {
+    let catalog = client.handle().look_up(vec![Selector::recorded_cursors()]).await?;
+    for some in excess(&catalog, RECORDED_MAX).chunks(DELETIONS_MAX / 64) {
+        client.handle().delete_internal(some.to_vec()).await?;
+    }
+    Ok(())
+}
+
+/// The consumers with the most records lose their oldest. None loses its last, which may be its position.
+fn excess(catalog: &Catalog, kept_max: usize) -> Vec<StreamId> {
+    let mut recorded = Vec::from_iter(catalog.last_cursor_streams());
+    recorded.sort_unstable_by_key(|(_, stream)| core::cmp::Reverse(*stream));
+    let mut newer_counts = BTreeMap::<&str, usize>::new();
+    recorded.sort_by_cached_key(|(consumer, _)| {
+        *newer_counts.entry(consumer).and_modify(|count| *count += 1).or_default()
+    });
+    recorded.into_iter().skip(kept_max.max(newer_counts.len())).map(|(_, stream)| stream).collect()
+}
+
+#[test]
+fn the_oldest_records_of_the_consumer_with_the_most_expire_first() {
+    let mut catalog = Catalog::default();
+    for (id, consumer) in (16..).zip(["a", "b", "c/d", "b", "b"]) {
+        let name = format!("__last_cursor/{id}.1.1/{consumer}");
+        let kind = common::catalog::Kind::Internal;
+        catalog.apply(&catalog.creation_of_kind(&name, StreamId(id), kind)).unwrap();
+    }
+    let expired = |kept_max| Vec::from_iter(excess(&catalog, kept_max).iter().map(|id| id.0));
+    assert_eq!([5, 4, 2].map(expired), [vec![], vec![17], vec![19, 17]]);
+}
