@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use common::message::Message;
+use common::message::{CopiedPage, Message};
 use common::wire::{self, Envelope};
 
 use crate::clock::Moment;
@@ -59,7 +59,11 @@ impl Bandwidth {
                 add(batch.request.request.0, 0, batch.request.payload.len())
             }
             Message::Pulled(pulled) => add(pulled.request.0, pulled.after.0, pulled.payload.len()),
-            Message::Copied(copied) => {
+            Message::Copied(_) | Message::CopiedPage(_) => {
+                let Ok(CopiedPage { copied, .. }) = CopiedPage::from_message(message.clone())
+                else {
+                    return;
+                };
                 let mut blocks = copied.blocks.iter();
                 for version in &copied.versions {
                     for block in blocks.by_ref().take(version.block_count as usize) {

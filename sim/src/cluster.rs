@@ -15,6 +15,7 @@ use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
 use crate::archive::Reads;
+use crate::ledger_model::{LedgerModel, LedgerServer};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 pub use crate::released::cluster::{Cluster, Member};
 use crate::tasks::WAKE;
@@ -40,6 +41,7 @@ pub struct NodeProcess {
     out: Vec<Action>,
     jobs: Vec<ProxyJob>,
     catalog_file: Option<CatalogFile>,
+    ledger: Option<LedgerServer>,
 }
 
 /// The last snapshot of a node's catalog. It outlasts even the loss of the disk, which the node must notice.
@@ -54,6 +56,7 @@ pub(crate) struct Spawner {
     shared: SharedHandle,
     may_grow: bool,
     catalog_files: BTreeMap<NodeId, CatalogFile>,
+    ledger: Option<Arc<Mutex<LedgerModel>>>,
 }
 
 impl Spawner {
@@ -65,7 +68,8 @@ impl Spawner {
         writers: u64,
         shared: SharedHandle,
     ) -> Self {
-        Self { topology, knobs, writers, shared, may_grow: false, catalog_files: BTreeMap::new() }
+        let catalog_files = BTreeMap::new();
+        Self { topology, knobs, writers, shared, may_grow: false, catalog_files, ledger: None }
     }
 
     /// The same, whose only node may get company.
@@ -100,13 +104,16 @@ impl Spawn for Spawner {
                 CatalogSnapshot::decode(&bytes).expect("it was just encoded"),
             );
         }
-        let mut knobs = self.knobs.clone();
+        let (mut knobs, ledger) = (
+            self.knobs.clone(),
+            Some(LedgerServer::new(self.ledger.get_or_insert_default().clone())),
+        );
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
             return RunProcess::Node(
-                NodeProcess { catalog_file, ..NodeProcess::new(node, knobs) },
+                NodeProcess { catalog_file, ledger, ..NodeProcess::new(node, knobs) },
                 None,
             );
         };
@@ -115,7 +122,7 @@ impl Spawn for Spawner {
             .map(|of| of * knobs.segment_bytes);
         let reads = Reads::new(archive, me.node, rng);
         let process = NodeProcess::new(node.with_archive(budget_bytes), knobs);
-        RunProcess::Node(NodeProcess { catalog_file, ..process }, Some(reads))
+        RunProcess::Node(NodeProcess { catalog_file, ledger, ..process }, Some(reads))
     }
 }
 
@@ -144,7 +151,7 @@ impl Process for RunProcess {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), catalog_file: None }
+        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), catalog_file: None, ledger: None }
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -165,7 +172,10 @@ impl NodeProcess {
     }
 
     fn step_with(&mut self, step: &mut Step<'_>, input: Input, archive: Option<&Reads>) {
-        let Self { node, knobs, out, jobs, catalog_file } = self;
+        if self.ledger.as_mut().is_some_and(|ledger| ledger.step(step, &input)) {
+            return;
+        }
+        let Self { node, knobs, out, jobs, catalog_file, .. } = self;
         // At about one step in sixty.
         if let Some(file) = catalog_file.as_ref().filter(|_| step.now.0.is_multiple_of(61))
             && let (Some(snapshot), Ok(mut file)) = (catalog_snapshot(node), file.lock())
@@ -176,7 +186,13 @@ impl NodeProcess {
         let mut s = Context { now: step.now, wall: step.wall, knobs, rng: step.rng, out };
         match input {
             Input::Boot => step_node(node, &mut s, NodeInput::Start),
-            Input::Message(envelope) => {
+            Input::Message(mut envelope) => {
+                // One life in four is a source of an earlier release.
+                if let Message::PagedCopy(paged) = &envelope.message
+                    && (step.me.node.0 + step.me.incarnation.0).is_multiple_of(4)
+                {
+                    envelope.message = paged.clone().without_pages();
+                }
                 if envelope.from.role == Role::Client {
                     let principal = crate::workload::principal(envelope.from.node).into();
                     let scope = common::IdScope::new(principal, true);

@@ -19,6 +19,7 @@ pub mod harness;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod layout;
+mod ledger_model;
 pub mod network;
 pub mod observe;
 pub mod oracle;

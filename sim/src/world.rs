@@ -549,6 +549,7 @@ impl<S: Spawn> World<S> {
                         | Message::Confirmed(_)
                         | Message::Copied(_)
                         | Message::CopiedWithEvictions(_)
+                        | Message::CopiedPage(_)
                 ) =>
             {
                 Some((me.node, of.message.name(), of.epoch, of.from.node))

@@ -41,7 +41,9 @@ impl Reads {
 
     /// Notes the evictions that a node may adopt from a message.
     pub(crate) fn note_message(&self, node: NodeId, message: &Message) {
-        if let Message::CopiedWithEvictions(copied) = message {
+        if matches!(message, Message::CopiedWithEvictions(_) | Message::CopiedPage(_))
+            && let Ok(copied) = common::message::CopiedPage::from_message(message.clone())
+        {
             self.archive
                 .evictions
                 .borrow_mut()

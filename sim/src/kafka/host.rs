@@ -29,7 +29,10 @@ impl Host {
         config.compaction_bytes_min = 200;
         config.atomic_bytes_max = 600;
         let (tasks, session) = Tasks::new(rng);
-        let gateway = Rc::downgrade(&Gateway::start(config, session, tasks.executor.clone()));
+        let gateway = Gateway::start(config, session, tasks.executor.clone());
+        let catalog = workload.catalog.clone();
+        gateway.set_catalog_source(Box::new(move || Some(catalog.borrow().clone())));
+        let gateway = Rc::downgrade(&gateway);
         workload.gateways.borrow_mut().insert(node, (tasks.executor.clone(), gateway.clone()));
         Self { node, workload, gateway, tasks }
     }
@@ -43,6 +46,9 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.workload.gateways.borrow_mut().remove(&self.node);
         self.workload.count("kafka.gateway_kills");
+        if let Some(catalog) = self.gateway.upgrade().and_then(|gateway| gateway.catalog()) {
+            self.workload.catalog.replace(catalog);
+        }
         self.tasks.executor.stop();
         let is_freed =
             self.gateway.strong_count() == 0 && Rc::strong_count(&self.tasks.executor) == 1;

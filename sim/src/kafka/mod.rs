@@ -74,6 +74,8 @@ pub(crate) struct Workload {
     tick: Duration,
     nodes: Vec<NodeId>,
     gateways: RefCell<BTreeMap<NodeId, LiveGateway>>,
+    /// That of the gateway that was killed last. It stands for the replica of a node.
+    catalog: Rc<RefCell<common::internal::CatalogReplica>>,
     executor: Executor,
     armed: Cell<Option<Time>>,
     /// A gateway to kill once this many of its calls have started or completed.
@@ -97,6 +99,7 @@ impl Workload {
             tick,
             nodes,
             gateways: RefCell::default(),
+            catalog: Rc::default(),
             executor: Executor::new(rng),
             armed: Cell::default(),
             planned_kill: Cell::default(),

@@ -30,6 +30,7 @@ impl Run {
                     && last.absent.contains(&from.node)
                     && heard("Copied", epoch)
                         .chain(heard("CopiedWithEvictions", epoch))
+                        .chain(heard("CopiedPage", epoch))
                         .next()
                         .is_none() =>
             {

@@ -127,13 +127,14 @@ impl Application {
     /// An earlier release sees only the stored positions, and must not get a checkpointed record again.
     async fn check_stored_cursors(&self, checkpoint: Version) -> Result<()> {
         let ends = self.stored.projection.ends.borrow().clone();
-        let lagging = move |ledger: &common::retention::Ledger| {
+        let scope = common::internal::LedgerScope::streams(ends.keys().copied());
+        let lagging = move |ledger: &common::internal::LedgerReplica| {
             ends.into_iter().find(|(stream, (_, last))| {
-                let cursor = ledger.stream(*stream).and_then(|of| of.cursors.get("projection"));
+                let cursor = ledger.cursor(*stream, "projection");
                 *last <= checkpoint && cursor.is_none_or(|cursor| cursor.through < *last)
             })
         };
-        let (_, lagging) = self.session.ledger(lagging).await?;
+        let (_, lagging) = self.session.ledger_of(scope, lagging).await?;
         assert_eq!(lagging, None, "a cursor is behind its records at checkpoint {checkpoint}");
         self.count("tables.prefix_checkpoints");
         Ok(())
