@@ -61,6 +61,8 @@ pub(crate) struct Deployment {
     pub(crate) knobs: &'static [&'static str],
     /// Additional options for nodes started from now on.
     pub(crate) options: &'static [&'static str],
+    /// Empty until [`Self::serve_kafka`].
+    pub(crate) kafka_addresses: BTreeMap<u64, String>,
     addresses: BTreeMap<u64, String>,
     running: BTreeMap<u64, Process>,
     root: TempDir,
@@ -85,6 +87,7 @@ impl Deployment {
             client,
             knobs: &[],
             options: &[],
+            kafka_addresses: BTreeMap::new(),
             addresses,
             running: BTreeMap::new(),
             root,
@@ -127,6 +130,11 @@ impl Deployment {
         }
     }
 
+    /// For nodes started from now on.
+    pub(crate) fn serve_kafka(&mut self) {
+        self.kafka_addresses = self.addresses.keys().map(|id| (*id, unique_address())).collect();
+    }
+
     pub(crate) fn nodes(&self) -> Vec<u64> {
         self.addresses.keys().copied().collect()
     }
@@ -157,6 +165,7 @@ impl Deployment {
         let mut serve = Command::new(&self.server);
         serve.current_dir(self.root()).args(["serve", "--dir", &directory_name(id)]);
         serve.args(["--listen", &self.addresses[&id]]);
+        serve.args(self.kafka_addresses.get(&id).into_iter().flat_map(|at| ["--kafka", at]));
         // Neither measuring the barrier nor busy polling is worth its time here.
         serve.args(["--barrier", "fdatasync", "--idle-poll-us", "0"]);
         if self.replicas > 1 {

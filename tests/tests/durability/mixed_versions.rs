@@ -3,7 +3,7 @@
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -12,6 +12,7 @@ use std::time::Duration;
 use tests::binary;
 
 use crate::durability::deployment::{Deployment, Failure, Process, Stop, assert_error};
+use crate::durability::kafka_load::KafkaLoad;
 use crate::durability::model::{ALL, BULK, Model, Record, assert_records, pull};
 use crate::durability::projection::{CONSUMER, Projection};
 
@@ -192,6 +193,15 @@ fn rolling_upgrade(replicas: u64) {
     let (old, new) = (old_binary(), binary().to_owned());
     let nodes = &mut Deployment::new(replicas);
     (nodes.client, nodes.server) = (old.clone(), old.clone());
+    // 0.1.0 has no gateway.
+    let mut kafka = Command::new(&old)
+        .args(["kafka", "--help"])
+        .output()
+        .unwrap()
+        .status
+        .success()
+        .then(KafkaLoad::default);
+    kafka.iter().for_each(|_| nodes.serve_kafka());
     nodes.start_all().unwrap();
     let mut model = Model::create(nodes);
     model.write(nodes, ALL, 12).unwrap();
@@ -212,6 +222,7 @@ fn rolling_upgrade(replicas: u64) {
         loads.iter().for_each(|load| load.wait_for_progress(nodes));
         model.trim(nodes, BULK, 5);
         model.assert_exact(nodes);
+        kafka.iter_mut().for_each(|kafka| kafka.step(nodes));
     };
     for (upgraded, stop) in [(1, Stop::Clean), (2, Stop::Kill), (3, Stop::Clean)] {
         restart(upgraded, stop, &new);

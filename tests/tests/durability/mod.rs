@@ -18,6 +18,7 @@ mod damage;
 mod deployment;
 mod fixtures;
 mod history;
+mod kafka_load;
 mod layout;
 mod mixed_versions;
 mod model;

@@ -5,6 +5,7 @@ pub(crate) mod catalog;
 mod consumers;
 mod engines;
 mod examples;
+mod growth;
 mod isolation;
 mod prefixes;
 mod retries;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::Client;
 use common::StreamId;
-use common::retention::Ledger;
+use common::internal::LedgerReplica;
 use millrace_client::{Start, SubscribeOptions, Subscription, Version};
 use serde_json::Value;
 use tests::eventually;
@@ -166,6 +166,38 @@ fn an_abandoned_consumer_is_reported_after_a_restart_and_expires_on_request() {
 }
 
 #[test]
+fn dropping_the_cursor_of_a_prefix_drops_its_whole_subscription() {
+    with_node(async |node, db| {
+        let client = node.client().await;
+        create_many(&client, 300).await;
+        drop(subscribe(&db).await);
+        let other = db.stream("other").await.unwrap();
+        db.subscribe("p", &[&other], Start::Oldest).await.unwrap();
+        node.cli(&["cursor", "drop", "__prefix/order-", "p"]);
+        let ledger = client.list_retention().await.unwrap();
+        let held = ledger.iter().filter(|(_, of)| !of.cursors.is_empty());
+        assert_eq!(Vec::from_iter(held.map(|(id, _)| *id)), [other.id()]);
+    });
+}
+
+#[test]
+fn a_subscription_opens_in_more_streams_than_the_bytes_of_a_transaction_allow() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(
+        directory.path(),
+        &["--knob", "transaction_bytes_max=100000", "--knob", "batch_bytes_max=100000"],
+    );
+    run(async {
+        let mut options = node.connect_options();
+        options.knobs.transaction_bytes_max = 100_000;
+        let client = Client::connect([node.address().to_owned()], options).await.unwrap();
+        create_many(&client, 3000).await;
+        let db = Database::on_client(client, millrace_client::Limits::default()).await.unwrap();
+        assert_eq!(subscribe(&db).await.streams().len(), 3000);
+    });
+}
+
+#[test]
 fn a_restart_at_the_checkpoint_survives_a_stream_that_was_created_after_it() {
     with_node(async |_, db| {
         let (first, options) =
@@ -232,6 +264,6 @@ async fn subscribe(db: &Database) -> Subscription {
 
 /// What an earlier release reads as the cursor's position.
 async fn stored(client: &Client, stream: StreamId) -> Version {
-    let read = move |ledger: &Ledger| ledger.stream(stream).unwrap().cursors["p"].through;
+    let read = move |ledger: &LedgerReplica| ledger.cursor(stream, "p").unwrap().through;
     client.handle().ledger(read).await.unwrap().1
 }
