@@ -130,7 +130,8 @@ BENCHMARKS = {
     "archive": Benchmark(
         8, "cargo s3", ignored_tests("operate::archive::figures::", "megabytes", **S3_ENV), tables.archive
     ),
-    "streams": Benchmark(5, "cargo", ignored_tests("sdk::streams_figures::", "streams"), tables.streams),
+    "streams": Benchmark(15, "cargo", ignored_tests("sdk::streams_figures::", "streams"), tables.streams),
+    "partitions": Benchmark(5, "java venv", module("partitions"), tables.partitions),
     "audit": Benchmark(2, "", bench(["audit"], "audit --round-ms 200"), tables.audit),
     "sim-example": Benchmark(2, "cargo", script("sim-example", "1000", "10"), tables.sim_example),
     "resolver": Benchmark(2, "", bench(CONFLICTS, "resolver --workload P2"), tables.resolver),

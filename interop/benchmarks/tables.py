@@ -181,22 +181,35 @@ def archive(results: list[Figures]) -> Rows:
     yield f"commit p99 meanwhile | {busy / 1000:.1f} ms, {busy / idle:.2f} times that without"
 
 
-def streams(results: list[Figures]) -> Rows:
+STREAM_ROWS = (
+    ("creations a second", "creations_per_s", 1, "{:,.0f}"),
+    ("a new client's first commit", "first_commit_ms", 1, "{:.1f} ms"),
+    ("idle CPU", "idle_cpu_percent", 1, "{:.1f} %"),
+    ("restart until a commit", "start_ms", 1, "{:,.0f} ms"),
+    ("memory then", "rss_bytes", 1e6, "{:,.0f} MB"),
+    ("in use: a new consumer's first checkpoint", "checkpoint_ms", 1, "{:.1f} ms"),
+    ("in use: an event and its checkpoint, by prefix", "prefix_round_ms", 1, "{:.1f} ms"),
+    ("in use: idle CPU", "used_idle_cpu_percent", 1, "{:.1f} %"),
+    ("in use: restart until a commit", "used_start_ms", 1, "{:,.0f} ms"),
+    ("in use: memory after two retention passes", "used_rss_bytes", 1e6, "{:,.0f} MB"),
+    ("three nodes: pause when the leader is killed", "failover_ms", 1, "{:,.0f} ms"),
+    ("three nodes: longest pause while it returns", "return_ms", 1, "{:,.0f} ms"),
+    ("deleted: restart until a commit", "emptied_start_ms", 1, "{:,.0f} ms"),
+    ("deleted: memory then", "emptied_rss_bytes", 1e6, "{:,.0f} MB"),
+)
+
+
+def streams(results: list[Figures], unit: str = "streams") -> Rows:
     few, many = results
-    yield f"measurement | {few['streams']:,} streams | {many['streams']:,} streams | ratio"
-    for title, key, scale, form in (
-        ("creations a second", "creations_per_s", 1, "{:,.0f}"),
-        ("a new client's first commit", "first_commit_ms", 1, "{:.1f} ms"),
-        ("a checkpoint on one stream", "checkpoint_ms", 1, "{:.1f} ms"),
-        ("an event and its checkpoint, by prefix", "prefix_round_ms", 1, "{:.1f} ms"),
-        ("idle CPU", "idle_cpu_percent", 1, "{:.2f} %"),
-        ("restart until a commit", "start_ms", 1, "{:,.0f} ms"),
-        ("node memory then", "rss_bytes", 1e6, "{:,.0f} MB"),
-        ("restart after deleting them", "emptied_start_ms", 1, "{:,.0f} ms"),
-        ("node memory then", "emptied_rss_bytes", 1e6, "{:,.0f} MB"),
-    ):
-        cells = " | ".join(form.format(run[key] / scale) for run in (few, many))
-        yield f"{title} | {cells} | {many[key] / few[key]:.2f}"
+    yield f"measurement | {few['streams']:,} {unit} | {many['streams']:,} {unit} | ratio"
+    for title, key, scale, form in STREAM_ROWS:
+        if key in few:
+            cells = " | ".join(form.format(run[key] / scale) for run in (few, many))
+            yield f"{title} | {cells} | {many[key] / few[key]:.2f}"
+
+
+def partitions(results: list[Figures]) -> Rows:
+    return streams(results, "partitions")
 
 
 def audit(results: list[Figures]) -> Rows:
