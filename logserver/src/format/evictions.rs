@@ -10,16 +10,15 @@
 //!                                    72   8  commit time
 //! ```
 
-use std::collections::BTreeMap;
-
 use common::archive::{ArchiveId, Eviction};
 use common::{Offset, StreamId, Version, WallTime};
 
 use super::meta::StreamTrim;
+use super::tracked::Tracked;
 
 /// The streams whose oldest live blocks are only in the archive.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Evictions(BTreeMap<StreamId, Evicted>);
+pub(crate) struct Evictions(pub(super) Tracked<Evicted>);
 
 /// The blocks in `(trim.through, eviction.last]` are only in the archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +32,35 @@ impl Evicted {
     pub(crate) fn bytes(&self) -> u64 {
         self.eviction.bytes_from(self.trim.first_offset)
     }
+
+    pub(super) const fn to_words(self) -> [u64; 10] {
+        let [stream, through, first, gone] = self.trim.to_words();
+        let Eviction { archive, last, base_offset, end_offset, bytes, commit_time, .. } =
+            self.eviction;
+        [
+            stream,
+            through,
+            first,
+            gone,
+            archive.0,
+            last.0,
+            base_offset.0,
+            end_offset.0,
+            bytes,
+            commit_time.0,
+        ]
+    }
+
+    pub(super) fn from_words(words: [u64; 10]) -> Self {
+        let [stream, through, first, gone, archive, last, base, end, bytes, time] = words;
+        let mut eviction = Eviction::empty(StreamId(stream), Offset(base));
+        eviction.archive = ArchiveId::new(archive);
+        eviction.last = Version(last);
+        eviction.end_offset = Offset(end);
+        eviction.bytes = bytes;
+        eviction.commit_time = WallTime(time);
+        Self { trim: StreamTrim::from_words([stream, through, first, gone]), eviction }
+    }
 }
 
 impl StreamTrim {
@@ -43,6 +71,19 @@ impl StreamTrim {
             through: Version::ZERO,
             first_offset: Offset::ZERO,
             last_gone: Version::ZERO,
+        }
+    }
+
+    pub(super) const fn to_words(self) -> [u64; 4] {
+        [self.stream.0, self.through.0, self.first_offset.0, self.last_gone.0]
+    }
+
+    pub(super) const fn from_words([stream, through, first_offset, last_gone]: [u64; 4]) -> Self {
+        Self {
+            stream: StreamId(stream),
+            through: Version(through),
+            first_offset: Offset(first_offset),
+            last_gone: Version(last_gone),
         }
     }
 
@@ -76,7 +117,7 @@ impl Evictions {
     }
 
     pub(crate) fn trim(&mut self, stream: StreamId, through: Version, first_offset: Offset) {
-        let Some(Evicted { trim, eviction }) = self.0.get_mut(&stream) else { return };
+        let Some(&Evicted { trim, eviction }) = self.get(stream) else { return };
         if through >= eviction.last {
             self.remove(stream);
         } else if through > trim.through {
@@ -85,46 +126,25 @@ impl Evictions {
                 "I12: {trim:?} goes to {first_offset} within {eviction:?}"
             );
             let last_gone = if first_offset > trim.first_offset { through } else { trim.last_gone };
-            *trim = StreamTrim { stream, through, first_offset, last_gone };
+            let trim = StreamTrim { stream, through, first_offset, last_gone };
+            self.0.insert(stream, Evicted { trim, eviction });
         }
     }
 
     pub(crate) fn remove(&mut self, stream: StreamId) {
-        self.0.remove(&stream);
+        self.0.remove(stream);
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let words = self.iter().flat_map(|Evicted { trim, eviction: of }| {
-            let trim = [trim.stream.0, trim.through.0, trim.first_offset.0, trim.last_gone.0];
-            let offsets = [of.base_offset.0, of.end_offset.0];
-            [&trim[..], &[of.archive.0, of.last.0], &offsets, &[of.bytes, of.commit_time.0]]
-                .concat()
-        });
-        words.flat_map(u64::to_le_bytes).collect()
+        self.iter().flat_map(|of| of.to_words()).flat_map(u64::to_le_bytes).collect()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (words, []) = bytes.as_chunks() else { return None };
         let words: Vec<u64> = words.iter().copied().map(u64::from_le_bytes).collect();
         let (entries, []) = words.as_chunks() else { return None };
-        let decode =
-            |&[stream, through, first, gone, archive, last, base, end, bytes, time]: &[u64; 10]| {
-                let stream = StreamId(stream);
-                let mut eviction = Eviction::empty(stream, Offset(base));
-                (eviction.archive, eviction.last) = (ArchiveId::new(archive), Version(last));
-                (eviction.end_offset, eviction.bytes) = (Offset(end), bytes);
-                eviction.commit_time = WallTime(time);
-                let (through, first_offset, last_gone) =
-                    (Version(through), Offset(first), Version(gone));
-                (
-                    stream,
-                    Evicted {
-                        trim: StreamTrim { stream, through, first_offset, last_gone },
-                        eviction,
-                    },
-                )
-            };
-        Some(Self(entries.iter().map(decode).collect()))
+        let entries = entries.iter().copied().map(Evicted::from_words);
+        Some(Self(entries.map(|of| (of.trim.stream, of)).collect()))
     }
 }
 

@@ -20,10 +20,11 @@ use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 
 use common::placement::Placement;
-use common::{Offset, SegmentId, StreamId, Version};
+use common::{SegmentId, Version};
 
 use super::evictions::Evictions;
 use super::meta::StreamTrim;
+use super::tracked::Tracked;
 
 const NUMBER_BITS: u32 = 32;
 const SERIES_MAX: u64 = (SegmentId::FIRST_HISTORY.0 >> NUMBER_BITS) - 1;
@@ -36,7 +37,7 @@ pub(crate) struct Series(u64);
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct HistoryList {
     pub(crate) inbound: Option<InboundMove>,
-    pub(crate) streams: BTreeMap<StreamId, StreamHistory>,
+    pub(crate) streams: Tracked<StreamHistory>,
     /// Each file with the hash of its last frame, which a compaction keeps.
     pub(crate) files: BTreeMap<SegmentId, u32>,
     /// These follow the list in the meta.
@@ -100,18 +101,38 @@ impl Series {
     }
 }
 
+impl StreamHistory {
+    pub(super) const fn to_words(self) -> [u64; 5] {
+        let [stream, through, first_offset, last_gone] = self.trim.to_words();
+        [stream, through, first_offset, last_gone, self.series.0]
+    }
+
+    pub(super) fn from_words([trim @ .., series]: [u64; 5]) -> Option<Self> {
+        Some(Self { series: Series::decode(series)?, trim: StreamTrim::from_words(trim) })
+    }
+}
+
 impl HistoryList {
     pub(crate) fn is_empty(&self) -> bool {
         self.inbound.is_none() && self.streams.is_empty() && self.files.is_empty()
+    }
+
+    /// For a meta that has no journal.
+    pub(crate) fn stop_tracking(&mut self) {
+        self.streams.stop_tracking();
+        self.evictions.0.stop_tracking();
+    }
+
+    /// What a journal does not have.
+    pub(super) fn without_streams(&self) -> Self {
+        Self { inbound: self.inbound, files: self.files.clone(), ..Self::default() }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let inbound = self.inbound.map_or([0; 5], |of| {
             [of.series.0, of.placements.from, of.placements.to, of.through.0, of.is_attached.into()]
         });
-        let streams = self.streams.values().flat_map(|StreamHistory { series, trim }| {
-            [trim.stream.0, trim.through.0, trim.first_offset.0, trim.last_gone.0, series.0]
-        });
+        let streams = self.streams.values().flat_map(|of| of.to_words());
         let files = self.files.iter().flat_map(|(id, hash)| [id.0, u64::from(*hash)]);
         let counts = [self.streams.len() as u64, self.files.len() as u64];
         let words = counts.into_iter().chain(inbound).chain(streams).chain(files);
@@ -136,15 +157,9 @@ impl HistoryList {
             }),
         };
         let mut list = Self { inbound, ..Self::default() };
-        for &[stream, through, first_offset, last_gone, series] in streams.as_chunks().0 {
-            let trim = StreamTrim {
-                stream: StreamId(stream),
-                through: Version(through),
-                first_offset: Offset(first_offset),
-                last_gone: Version(last_gone),
-            };
-            list.streams
-                .insert(trim.stream, StreamHistory { series: Series::decode(series)?, trim });
+        for words in streams.as_chunks().0 {
+            let history = StreamHistory::from_words(*words)?;
+            list.streams.insert(history.trim.stream, history);
         }
         for &[id, hash] in files {
             Series::decode(Series::of(SegmentId(id)).0)?;
@@ -157,6 +172,8 @@ impl HistoryList {
 
 #[cfg(test)]
 mod tests {
+    use common::{Offset, StreamId};
+
     use super::*;
 
     #[test]
@@ -175,7 +192,7 @@ mod tests {
                 through: Version(70),
                 is_attached: true,
             }),
-            streams: [(stream, StreamHistory { series, trim })].into(),
+            streams: Tracked::from_iter([(stream, StreamHistory { series, trim })]),
             files: [(*series.ids().start(), 0xabcd)].into(),
             evictions: Evictions::default(),
         };

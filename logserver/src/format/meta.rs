@@ -11,7 +11,7 @@
 //! off size field                             trim
 //!   0   4  magic           "MRMT"            off size field
 //!   4   4  checksum        over 8..end         0   8  stream
-//!   8   2  format version  1 to 5              8   8  through          version, inclusive
+//!   8   2  format version  1 to 6              8   8  through          version, inclusive
 //!  10   2  clean           1 = shut down      16   8  first offset     that is left
 //!  12   4  length          0 in format 1      24   8  last gone        version <= through
 //!  16   8  generation
@@ -24,12 +24,14 @@
 //!  56   4  ends            count
 //!  60   4  history         length
 //!  64   4  evictions       length
-//!  68  12  zero
+//!  68   4  packed trims    length
+//!  72   4  entries         length
+//!  76   4  zero
 //! ```
 //!
 //! Format 2 adds the manifest, format 3 the history, and format 4 the evictions. In format 5 the trims come
-//! first, as a journal. Every later format keeps the first 16 bytes, so that a build can tell a newer slot
-//! from a damaged one.
+//! first, as a journal. Format 6 has packed trims and tagged entries there instead. Every later format
+//! keeps the first 16 bytes, so that a build can tell a newer slot from a damaged one.
 //!
 //! A write replaces the older slot, so a torn write cannot damage the newer one, and the newest intact slot
 //! has the last durable state. These actions depend on the meta:
@@ -40,6 +42,7 @@
 //!   may get damaged, would record where the remaining segment ends.
 
 pub(crate) mod journal;
+pub(crate) mod trim_map;
 
 use bytes::Bytes;
 use common::disk::padded;
@@ -48,10 +51,12 @@ use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use self::trim_map::TrimMap;
 use super::evictions::Evictions;
 use super::flaw::{Flaw, check, read, seal};
 use super::history::HistoryList;
 use super::manifest::Manifest;
+use super::packed::PackedMap;
 use super::segment::{EpochStart, RawEpochStart};
 
 /// The format version of a slot without a manifest.
@@ -64,6 +69,8 @@ pub const FORMAT_WITH_HISTORY: u16 = 3;
 pub const FORMAT_WITH_EVICTIONS: u16 = 4;
 /// The format version of a slot with a journal of trims.
 const FORMAT_WITH_JOURNAL: u16 = 5;
+/// The format version of a slot whose journal begins with packed trims.
+const FORMAT_WITH_PACKED_TRIMS: u16 = 6;
 
 /// The `through` of a stream that has moved to other log servers. Such an entry does not say how far the
 /// stream is trimmed, and must not be copied to another log.
@@ -96,6 +103,18 @@ pub struct Meta {
     /// The log's last sequence, if it was shut down cleanly and nothing has been written since.
     pub clean_shutdown: Option<Sequence>,
 }
+
+/// What a slot has beside its [`Meta`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extensions {
+    pub(crate) manifest: Option<Manifest>,
+    pub(crate) history: HistoryList,
+    /// The meta's own trims are later than these.
+    pub(crate) packed: TrimMap,
+}
+
+/// A slot whose packed trims are still packed.
+pub(crate) type Decoded = Result<(Meta, Extensions), MetaError>;
 
 /// How far a stream has been trimmed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -219,7 +238,9 @@ impl Meta {
             end_count: count(self.ends.len()),
             history_bytes: count(history.len()),
             eviction_bytes: count(evictions.len()),
-            reserved: [0; 12],
+            packed_bytes: U32::ZERO,
+            entry_bytes: U32::ZERO,
+            reserved: [0; 4],
         };
         let mut bytes = Vec::with_capacity(padded(bare as u64) as usize);
         bytes.extend_from_slice(raw.as_bytes());
@@ -261,13 +282,24 @@ impl Meta {
     pub(crate) fn decode_all(
         bytes: &[u8],
     ) -> Result<(Self, Option<Manifest>, HistoryList), MetaError> {
+        let (mut meta, Extensions { manifest, history, packed }) = Self::decode_packed(bytes)?;
+        meta.unpack(&packed);
+        Ok((meta, manifest, history))
+    }
+
+    /// Like [`Meta::decode_all`], but leaves the packed trims out of the meta.
+    pub(crate) fn decode_packed(bytes: &[u8]) -> Decoded {
         let Some(raw) = read::<RawMeta>(bytes) else {
             return Err(Flaw::Short { have: bytes.len(), need: HEAD_BYTES }.into());
         };
         let (starts, trims) = (raw.epoch_start_count.get() as usize, raw.trim_count.get() as usize);
         // Without the magic word the counts mean nothing.
         let ends = raw.end_count.get() as usize;
-        let bare = if raw.magic == MAGIC { bare_bytes(starts, trims, ends) } else { bytes.len() };
+        let is_packed = raw.format.get() == FORMAT_WITH_PACKED_TRIMS;
+        let [packed_bytes, entry_bytes] = [raw.packed_bytes, raw.entry_bytes]
+            .map(|of| if is_packed { of.get() as usize } else { 0 });
+        let bare = bare_bytes(starts, trims, ends) + packed_bytes + entry_bytes;
+        let bare = if raw.magic == MAGIC { bare } else { bytes.len() };
         let mut history = HistoryList::default();
         let manifest = if raw.magic != MAGIC || raw.format.get() == FORMAT || raw.length.get() == 0
         {
@@ -275,7 +307,7 @@ impl Meta {
             None
         } else {
             let mut length = (raw.length.get() as usize).max(HEAD_BYTES);
-            if let format @ FORMAT_WITH_HISTORY..=FORMAT_WITH_JOURNAL = raw.format.get() {
+            if let format @ FORMAT_WITH_HISTORY..=FORMAT_WITH_PACKED_TRIMS = raw.format.get() {
                 check(bytes, length, MAGIC, format)?;
                 let end = length.saturating_sub(raw.eviction_bytes.get() as usize);
                 let start = end.saturating_sub(raw.history_bytes.get() as usize);
@@ -290,8 +322,14 @@ impl Meta {
             let manifest = bytes.get(bare..length).and_then(Manifest::decode);
             Some(manifest.ok_or(MetaError::Contradiction { what: "the manifest" })?)
         };
-        let (lists, end_bytes) =
-            bytes[HEAD_BYTES..bare].split_at(starts * EPOCH_START_BYTES + trims * TRIM_BYTES);
+        let (packed, lists) = bytes[HEAD_BYTES..bare].split_at(packed_bytes);
+        let packed = PackedMap::decode(packed)
+            .map(TrimMap)
+            .ok_or(MetaError::Contradiction { what: "the packed trims" })?;
+        let (entries, lists) = lists.split_at(entry_bytes);
+        let journaled = journal::replay(entries, &mut history)
+            .ok_or(MetaError::Contradiction { what: "the journal" })?;
+        let (lists, end_bytes) = lists.split_at(starts * EPOCH_START_BYTES + trims * TRIM_BYTES);
         let decode_trims = |bytes: &[u8]| {
             bytes
                 .chunks_exact(TRIM_BYTES)
@@ -299,7 +337,9 @@ impl Meta {
                 .map(StreamTrim::from)
                 .collect()
         };
-        let (start_bytes, trims) = if raw.format.get() == FORMAT_WITH_JOURNAL {
+        let (start_bytes, trims) = if is_packed {
+            (&lists[..starts * EPOCH_START_BYTES], journal::latest(journaled))
+        } else if raw.format.get() == FORMAT_WITH_JOURNAL {
             let (trim_bytes, start_bytes) = lists.split_at(trims * TRIM_BYTES);
             (start_bytes, journal::latest(decode_trims(trim_bytes)))
         } else {
@@ -330,7 +370,13 @@ impl Meta {
         };
         match meta.contradiction() {
             Some(what) => Err(MetaError::Contradiction { what }),
-            None => Ok((meta, manifest, history)),
+            None => Ok((meta, Extensions { manifest, history, packed })),
+        }
+    }
+
+    fn unpack(&mut self, packed: &TrimMap) {
+        if packed.len() > 0 {
+            self.trims = journal::latest(packed.iter().chain(self.trims.drain(..)).collect());
         }
     }
 
@@ -351,28 +397,38 @@ impl Meta {
 
 /// Chooses the newest intact slot. Pass an empty slice for a missing file.
 pub fn choose(slot0: &[u8], slot1: &[u8]) -> MetaChoice {
-    let blank = |slot: &[u8]| slot.iter().all(|byte| *byte == 0);
-    match (Meta::decode(slot0), Meta::decode(slot1)) {
-        (Ok(zero), Ok(one)) => {
-            let meta = if zero.generation > one.generation { zero } else { one };
-            MetaChoice::Found { meta, other: None }
-        }
-        (Ok(meta), Err(flaw)) => MetaChoice::Found { meta, other: (!blank(slot1)).then_some(flaw) },
-        (Err(flaw), Ok(meta)) => MetaChoice::Found { meta, other: (!blank(slot0)).then_some(flaw) },
-        (Err(zero), Err(one)) => match (blank(slot0), blank(slot1)) {
-            (true, true) => MetaChoice::Fresh,
-            (true, false) => MetaChoice::FirstTorn { flaw: one },
-            (false, true) => MetaChoice::FirstTorn { flaw: zero },
-            (false, false) => MetaChoice::Corrupt { flaws: [zero, one] },
-        },
-    }
+    choose_with_history([slot0, slot1]).0
 }
 
-/// The manifest and the history of the slot that [`choose`] has found.
-pub(crate) fn extensions_of(meta: &Meta, slots: [&[u8]; 2]) -> (Option<Manifest>, HistoryList) {
-    let mut decoded = slots.into_iter().filter_map(|slot| Meta::decode_all(slot).ok());
-    let found = decoded.find(|(of, ..)| of == meta);
-    found.map(|(_, manifest, history)| (manifest, history)).unwrap_or_default()
+/// Like [`choose`], with the history of the chosen slot.
+pub(crate) fn choose_with_history(slots: [&[u8]; 2]) -> (MetaChoice, HistoryList) {
+    let (mut choice, extensions) = choose_decoded(slots, slots.map(Meta::decode_packed));
+    if let MetaChoice::Found { meta, .. } = &mut choice {
+        meta.unpack(&extensions.packed);
+    }
+    (choice, extensions.history)
+}
+
+/// Like [`choose`], for slots that are decoded already.
+pub(crate) fn choose_decoded(slots: [&[u8]; 2], decoded: [Decoded; 2]) -> (MetaChoice, Extensions) {
+    let blank = |slot: usize| slots[slot].iter().all(|byte| *byte == 0);
+    let ((meta, extensions), other) = match decoded {
+        [Ok(zero), Ok(one)] => {
+            (if zero.0.generation > one.0.generation { zero } else { one }, None)
+        }
+        [Ok(zero), Err(flaw)] => (zero, (!blank(1)).then_some(flaw)),
+        [Err(flaw), Ok(one)] => (one, (!blank(0)).then_some(flaw)),
+        [Err(zero), Err(one)] => {
+            let choice = match (blank(0), blank(1)) {
+                (true, true) => MetaChoice::Fresh,
+                (true, false) => MetaChoice::FirstTorn { flaw: one },
+                (false, true) => MetaChoice::FirstTorn { flaw: zero },
+                (false, false) => MetaChoice::Corrupt { flaws: [zero, one] },
+            };
+            return (choice, Extensions::default());
+        }
+    };
+    (MetaChoice::Found { meta, other }, extensions)
 }
 
 const fn bare_bytes(epoch_start_count: usize, trim_count: usize, end_count: usize) -> usize {
@@ -397,7 +453,9 @@ struct RawMeta {
     end_count: U32,
     history_bytes: U32,
     eviction_bytes: U32,
-    reserved: [u8; 12],
+    packed_bytes: U32,
+    entry_bytes: U32,
+    reserved: [u8; 4],
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]

@@ -38,12 +38,14 @@ pub(crate) mod id_copy;
 pub mod inspect;
 pub mod manifest;
 pub mod meta;
+pub(crate) mod packed;
 pub mod rows;
 #[cfg(test)]
 pub(crate) mod sample;
 pub mod scan;
 pub mod segment;
 pub(crate) mod time_index;
+mod tracked;
 pub(crate) mod trims;
 mod window;
 pub mod witness;

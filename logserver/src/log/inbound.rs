@@ -25,7 +25,7 @@ use common::{
 };
 
 use super::builder::{Encoded, SegmentBuilder, encode_segment};
-use super::index::{NotDense, Stream};
+use super::index::NotDense;
 use super::meta::MetaSlots;
 use super::segments::Segment;
 use super::store::Store;
@@ -160,7 +160,7 @@ impl Log {
                 .store
                 .history_index()
                 .stream(*stream)
-                .map_or(Offset::ZERO, Stream::next_offset);
+                .map_or(Offset::ZERO, |of| of.next_offset());
             let end = buffer.ends.entry(*stream).or_default();
             let expected = stored.max(*end);
             if *base_offset != expected {
@@ -286,7 +286,7 @@ impl Log {
     /// Undoes [`Log::attach_inbound`], because its epoch was not published. The committed history stays.
     pub(crate) fn detach_inbound(&mut self) {
         for stream in self.store.inbound_streams(&self.meta) {
-            let end = self.store.index().stream(stream).map_or(Offset::ZERO, Stream::next_offset);
+            let end = self.store.index().stream(stream).map_or(Offset::ZERO, |of| of.next_offset());
             self.store.trim_series(Series::LOG, stream, RELEASED, end);
             self.meta.set_log_start(released(stream, end));
         }

@@ -16,11 +16,20 @@
 //! and the first starts at the trim's first offset. `next_offset` also counts the records that are accepted
 //! but have no location on disk yet.
 //!
+//! A stream whose blocks are all trimmed is *packed*, into about ten bytes. A deleted stream stays so for
+//! good.
+//!
 //! A stream that has moved here is in two indexes, and its real trim is in the other one: see
 //! `store::history`.
 
+mod stream;
+
+pub(crate) use stream::Stream;
+
+use core::iter;
 use core::ops::Range;
-use std::collections::{BTreeMap, VecDeque};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use common::disk::{File, PAGE_BYTES, padded};
 use common::internal::TrimStamp;
@@ -29,6 +38,7 @@ use common::{Offset, SegmentId, StreamId, Version, WallTime};
 use super::Edition;
 use crate::format::contents::{PageEntry, StreamSummary};
 use crate::format::meta::StreamTrim;
+use crate::format::packed::PackedMap;
 
 /// A block's location and metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,40 +127,12 @@ pub(crate) struct NotDense {
     pub(crate) found: Offset,
 }
 
-/// One stream.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Stream {
-    /// The blocks after those that are indexed on disk.
-    blocks: VecDeque<BlockRef>,
-    /// The total size of `blocks`.
-    bytes: u64,
-    on_disk: OnDisk,
-    next_offset: Offset,
-    trimmed_through: Version,
-    /// The offset after the last trimmed record.
-    trimmed_offset: Offset,
-    last_gone: Version,
-    /// Of the last change of its trim or eviction, also in a history.
-    trim_stamp: TrimStamp,
-}
-
-/// The totals of a stream's blocks that are indexed on disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct OnDisk {
-    /// The version of the last block, which may have been trimmed since.
-    pub(crate) last: Version,
-    /// The offset after that block's last record.
-    pub(crate) end_offset: Offset,
-    /// The untrimmed bytes. This is an estimate: it assumes that the records in one segment have equal sizes.
-    bytes: u64,
-    /// A summary counts in full until all of it is trimmed.
-    block_count: u64,
-}
-
 /// All streams.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     streams: BTreeMap<StreamId, Stream>,
+    /// Streams without blocks. None of them is in `streams`.
+    packed: PackedMap<4>,
     /// The number of blocks that are indexed in memory.
     resident_count: u64,
     /// The number of blocks that are indexed on disk. A summary counts in full until all of it is trimmed.
@@ -174,7 +156,7 @@ impl Index {
     ) -> Offset {
         assert!(record_count > 0, "a block of {stream} has records");
         self.newest_block = self.newest_block.max(version);
-        let entry = self.streams.entry(stream).or_default();
+        let entry = self.unpacked(stream);
         let base = entry.next_offset;
         entry.next_offset = base.plus(u64::from(record_count));
         base
@@ -211,18 +193,19 @@ impl Index {
         stream: StreamId,
         block: BlockRef,
     ) -> Result<Option<IsFirst>, NotDense> {
-        let entry = self.streams.entry(stream).or_default();
-        if block.version <= entry.trimmed_through {
+        if block.version <= self.trimmed_through(stream) {
             return Ok(None);
         }
+        let entry = self.unpacked(stream);
         let (expected, found) = (entry.end_offset(), block.base_offset);
         if expected != found {
             return Err(NotDense { stream, version: block.version, expected, found });
         }
         entry.next_offset = block.end_offset();
+        let is_first = entry.push(block);
         self.resident_count += 1;
         self.newest_block = self.newest_block.max(block.version);
-        Ok(Some(entry.push(block)))
+        Ok(Some(is_first))
     }
 
     /// Adds a stream summary from the footer of a sealed segment. Returns its estimated live bytes, or `None`
@@ -234,11 +217,11 @@ impl Index {
         &mut self,
         summary: &StreamSummary,
     ) -> Result<Option<u64>, NotDense> {
-        let entry = self.streams.entry(summary.stream).or_default();
-        assert!(entry.blocks.is_empty(), "{} is indexed on disk after its blocks", summary.stream);
-        if summary.last <= entry.trimmed_through {
+        if summary.last <= self.trimmed_through(summary.stream) {
             return Ok(None);
         }
+        let entry = self.unpacked(summary.stream);
+        assert!(entry.blocks.is_empty(), "{} is indexed on disk after its blocks", summary.stream);
         let expected = entry.end_offset();
         let is_trimmed_within = expected == entry.trimmed_offset
             && (summary.base_offset..summary.end_offset).contains(&expected);
@@ -249,29 +232,32 @@ impl Index {
             return Err(NotDense { stream, version, expected, found });
         }
         entry.next_offset = summary.end_offset;
+        let bytes = entry.add_on_disk(summary);
         self.newest_block = self.newest_block.max(summary.last);
         self.on_disk_count += summary.entries.len() as u64;
-        Ok(Some(entry.add_on_disk(summary)))
+        Ok(Some(bytes))
     }
 
-    /// Sets a stream's trim before its blocks are restored.
-    pub(crate) fn restore_trim(&mut self, trim: &StreamTrim) {
-        let entry = self.streams.entry(trim.stream).or_default();
-        assert!(entry.blocks.is_empty(), "{} has blocks before its trim is known", trim.stream);
-        entry.trimmed_through = trim.through;
-        entry.trimmed_offset = trim.first_offset;
-        entry.next_offset = trim.first_offset;
-        entry.last_gone = trim.last_gone;
-        self.newest_trim = self.newest_trim.max(trim.through);
-        self.trim_count += 1;
-        self.stamp_trim(trim.stream);
+    /// Sets the trims of streams before their blocks are restored.
+    pub(crate) fn restore_trims(&mut self, trims: impl IntoIterator<Item = StreamTrim>) {
+        self.packed.extend(trims.into_iter().map(|trim| {
+            let StreamTrim { stream, through, first_offset, last_gone } = trim;
+            let block_count = self.streams.remove(&stream).map_or(0, |old| old.block_count());
+            assert_eq!(block_count, 0, "{stream} has blocks before its trim is known");
+            self.newest_trim = self.newest_trim.max(through);
+            self.trim_count += 1;
+            self.last_trim_stamp.0 += 1;
+            (stream, [through.0, first_offset.0, last_gone.0, self.last_trim_stamp.0])
+        }));
     }
 
     /// Lets followers learn that the stream's trim or eviction has changed.
     pub(crate) fn stamp_trim(&mut self, stream: StreamId) {
+        self.last_trim_stamp.0 += 1;
         if let Some(entry) = self.streams.get_mut(&stream) {
-            self.last_trim_stamp.0 += 1;
             entry.trim_stamp = self.last_trim_stamp;
+        } else if let Some([through, first_offset, last_gone, _]) = self.packed.get(stream) {
+            self.packed.insert(stream, [through, first_offset, last_gone, self.last_trim_stamp.0]);
         }
     }
 
@@ -293,11 +279,12 @@ impl Index {
         let last = self.stream(start.stream).and_then(|entry| entry.last_through(Version::MAX));
         assert_eq!(last, None, "{} has live blocks", start.stream);
         self.remove(start.stream);
-        self.restore_trim(start);
+        self.restore_trims([*start]);
     }
 
     /// Forgets a stream that has no block in memory.
     pub(crate) fn remove(&mut self, stream: StreamId) {
+        self.packed.remove(stream);
         let entry = self.streams.remove(&stream).unwrap_or_default();
         assert!(entry.blocks.is_empty(), "{stream} has blocks in memory");
         self.on_disk_count -= entry.on_disk.block_count;
@@ -306,7 +293,11 @@ impl Index {
     /// Removes the blocks of `summary` from memory, and counts them as indexed on disk. Those that are not
     /// trimmed must be the stream's first in memory. Returns their estimated bytes.
     pub(crate) fn file(&mut self, segment: SegmentId, summary: &StreamSummary) -> u64 {
-        let entry = self.streams.get_mut(&summary.stream).expect("a stream with blocks is known");
+        let Some(entry) = self.streams.get_mut(&summary.stream) else {
+            let through = self.trimmed_through(summary.stream);
+            assert!(summary.last <= through, "{summary:?} is unknown, but live after {through}");
+            return 0;
+        };
         let count = entry.blocks.partition_point(|block| block.segment <= segment);
         let on_disk = entry.blocks.drain(..count);
         let (mut bytes, mut last) = (0, None);
@@ -371,7 +362,7 @@ impl Index {
     /// The first offset that remains after a trim through `through`. The stream must have no block above
     /// `through` that is indexed on disk.
     pub(crate) fn first_offset_after_trim(&self, stream: StreamId, through: Version) -> Offset {
-        let Some(entry) = self.streams.get(&stream) else { return Offset::ZERO };
+        let Some(entry) = self.stream(stream) else { return Offset::ZERO };
         let count = entry.blocks.partition_point(|block| block.version <= through);
         match count.checked_sub(1) {
             Some(last) => entry.blocks[last].end_offset(),
@@ -386,12 +377,24 @@ impl Index {
         through: Version,
         first_offset: Offset,
     ) -> Version {
-        let unknown = Stream::default();
-        self.streams.get(&stream).unwrap_or(&unknown).last_gone_after_trim(through, first_offset)
+        self.stream(stream).unwrap_or_default().last_gone_after_trim(through, first_offset)
     }
 
     /// All known streams, ascending.
-    pub(crate) fn streams(&self) -> impl Iterator<Item = (StreamId, &Stream)> {
+    pub(crate) fn streams(&self) -> impl Iterator<Item = (StreamId, Cow<'_, Stream>)> {
+        let (mut unpacked, mut packed) =
+            (self.streams.iter().peekable(), self.packed.iter().peekable());
+        iter::from_fn(move || {
+            let bound = unpacked.peek().map(|(stream, _)| **stream);
+            match packed.next_if(|(stream, _)| bound.is_none_or(|bound| *stream < bound)) {
+                Some((stream, columns)) => Some((stream, Cow::Owned(Stream::unpack(columns)))),
+                None => unpacked.next().map(|(stream, entry)| (*stream, Cow::Borrowed(entry))),
+            }
+        })
+    }
+
+    /// The streams that may have blocks, ascending.
+    pub(crate) fn unpacked_streams(&self) -> impl Iterator<Item = (StreamId, &Stream)> {
         self.streams.iter().map(|(stream, entry)| (*stream, entry))
     }
 
@@ -407,11 +410,11 @@ impl Index {
         first_offset: Offset,
         mut left: impl FnMut(SegmentId),
     ) {
-        let entry = self.streams.entry(stream).or_default();
+        let entry = self.unpacked(stream);
+        let block_count = entry.blocks.len();
         entry.last_gone = entry.last_gone_after_trim(through, first_offset);
         while let Some(block) = entry.blocks.pop_front_if(|block| block.version <= through) {
             entry.bytes -= u64::from(block.bytes);
-            self.resident_count -= 1;
             if entry.blocks.front().is_none_or(|next| next.segment != block.segment) {
                 left(block.segment);
             }
@@ -429,10 +432,16 @@ impl Index {
         );
         entry.trimmed_through = entry.trimmed_through.max(through);
         entry.trimmed_offset = first_offset;
-        self.newest_trim = self.newest_trim.max(through);
-        self.trim_count += 1;
         if !is_all_here {
             entry.next_offset = first_offset;
+        }
+        let (gone_count, columns) = (block_count - entry.blocks.len(), entry.pack());
+        self.resident_count -= gone_count as u64;
+        self.newest_trim = self.newest_trim.max(through);
+        self.trim_count += 1;
+        if let Some(columns) = columns {
+            self.streams.remove(&stream);
+            self.packed.insert(stream, columns);
         }
     }
 
@@ -468,14 +477,33 @@ impl Index {
 
     /// A stream; `None` when this log never held anything of it.
     #[must_use]
-    pub(crate) fn stream(&self, stream: StreamId) -> Option<&Stream> {
-        self.streams.get(&stream)
+    pub(crate) fn stream(&self, stream: StreamId) -> Option<Cow<'_, Stream>> {
+        let packed = || self.packed.get(stream).map(Stream::unpack).map(Cow::Owned);
+        self.streams.get(&stream).map(Cow::Borrowed).or_else(packed)
+    }
+
+    /// The stream's blocks in memory above `after` (exclusive), ascending.
+    pub(crate) fn blocks_after(
+        &self,
+        stream: StreamId,
+        after: Version,
+    ) -> impl Iterator<Item = &BlockRef> {
+        self.streams.get(&stream).into_iter().flat_map(move |entry| entry.after(after))
+    }
+
+    /// The stream's blocks in memory that lie in a segment, ascending.
+    pub(crate) fn blocks_within(
+        &self,
+        stream: StreamId,
+        segment: SegmentId,
+    ) -> impl Iterator<Item = &BlockRef> {
+        self.streams.get(&stream).into_iter().flat_map(move |entry| entry.within(segment))
     }
 
     /// The version through which `stream` is trimmed; zero if it is untrimmed or unknown.
     #[must_use]
     pub(crate) fn trimmed_through(&self, stream: StreamId) -> Version {
-        self.stream(stream).map_or(Version::ZERO, Stream::trimmed_through)
+        self.stream(stream).map_or(Version::ZERO, |entry| entry.trimmed_through)
     }
 
     /// No stream is trimmed through a later version.
@@ -495,7 +523,7 @@ impl Index {
     /// How many streams.
     #[must_use]
     pub(crate) fn stream_count(&self) -> usize {
-        self.streams.len()
+        self.streams.len() + self.packed.len()
     }
 
     /// The number of blocks. A summary that is indexed on disk counts in full until all of it is trimmed.
@@ -514,6 +542,7 @@ impl Index {
     pub(crate) fn check(&self) {
         let mut resident_count = 0;
         for (stream, entry) in &self.streams {
+            assert_eq!(self.packed.get(*stream), None, "{stream} is packed too");
             resident_count += entry.blocks.len() as u64;
             let mut at = entry.on_disk.end_offset.max(entry.trimmed_offset);
             let mut after = entry.on_disk.last.max(entry.trimmed_through);
@@ -540,6 +569,12 @@ impl Index {
         }
         assert_eq!(resident_count, self.resident_count, "the index counts its blocks");
     }
+
+    /// Adds the stream if it is unknown.
+    fn unpacked(&mut self, stream: StreamId) -> &mut Stream {
+        let unpack = || self.packed.remove(stream).map(Stream::unpack).unwrap_or_default();
+        self.streams.entry(stream).or_insert_with(unpack)
+    }
 }
 
 /// Whether a block is its stream's first live one in its segment.
@@ -548,158 +583,6 @@ impl Index {
 pub(crate) enum IsFirst {
     Yes,
     No,
-}
-
-impl Stream {
-    fn push(&mut self, block: BlockRef) -> IsFirst {
-        let before = self.blocks.back().map(|last| (last.version, last.segment));
-        let after = before.map_or(self.trimmed_through.max(self.on_disk.last), |(last, _)| last);
-        assert!(block.version > after, "a stream's blocks ascend: {after} -> {}", block.version);
-        self.bytes += u64::from(block.bytes);
-        if self.blocks.capacity() == 0 {
-            // Of very many streams, most have one block in memory.
-            self.blocks.reserve_exact(1);
-        }
-        self.blocks.push_back(block);
-        let is_first = before.is_none_or(|(_, segment)| segment != block.segment);
-        if is_first { IsFirst::Yes } else { IsFirst::No }
-    }
-
-    fn free_if_empty(&mut self) {
-        if self.blocks.is_empty() {
-            self.blocks = VecDeque::new();
-        }
-    }
-
-    fn add_on_disk(&mut self, summary: &StreamSummary) -> u64 {
-        assert!(
-            summary.last > self.on_disk.last && summary.end_offset > self.on_disk.end_offset,
-            "{summary:?} is indexed on disk after {:?}",
-            self.on_disk
-        );
-        let live = summary.bytes_from(self.trimmed_offset);
-        self.on_disk = OnDisk {
-            last: summary.last,
-            end_offset: summary.end_offset,
-            bytes: self.on_disk.bytes + live,
-            block_count: self.on_disk.block_count + summary.entries.len() as u64,
-        };
-        live
-    }
-
-    /// The approximate number of its live blocks.
-    pub(crate) fn block_count(&self) -> u64 {
-        self.blocks.len() as u64 + self.on_disk.block_count
-    }
-
-    /// The offset after the last block that has a location on disk.
-    fn end_offset(&self) -> Offset {
-        let on_disk = self.on_disk.end_offset.max(self.trimmed_offset);
-        self.blocks.back().map_or(on_disk, BlockRef::end_offset)
-    }
-
-    /// The blocks in memory above `after` (exclusive), ascending.
-    pub(crate) fn after(&self, after: Version) -> impl Iterator<Item = &BlockRef> {
-        let start = self.blocks.partition_point(|block| block.version <= after);
-        self.blocks.range(start..)
-    }
-
-    /// The last block in memory at or below `limit` that satisfies `is_before`, which must hold for a prefix
-    /// of the blocks.
-    pub(crate) fn last_before(
-        &self,
-        limit: Version,
-        is_before: impl Fn(&BlockRef) -> bool,
-    ) -> Option<&BlockRef> {
-        let count = self.blocks.partition_point(|block| block.version <= limit && is_before(block));
-        self.blocks.get(count.checked_sub(1)?)
-    }
-
-    /// The blocks in memory that lie in a segment, ascending.
-    pub(crate) fn within(&self, segment: SegmentId) -> impl Iterator<Item = &BlockRef> {
-        let start = self.blocks.partition_point(|block| block.segment < segment);
-        self.blocks.range(start..).take_while(move |block| block.segment == segment)
-    }
-
-    /// The version and end offset of the last block in memory at or below `through`. Without such a block,
-    /// those of `last_on_disk`.
-    #[must_use]
-    pub(crate) fn last_through(&self, through: Version) -> Option<(Version, Offset)> {
-        let count = self.blocks.partition_point(|block| block.version <= through);
-        match count.checked_sub(1) {
-            Some(last) => Some((self.blocks[last].version, self.blocks[last].end_offset())),
-            None => self.last_on_disk(),
-        }
-    }
-
-    /// The version and end offset of the last block that is indexed on disk, unless it is trimmed.
-    #[must_use]
-    pub(crate) fn last_on_disk(&self) -> Option<(Version, Offset)> {
-        let OnDisk { last, end_offset, .. } = self.on_disk;
-        (last > self.trimmed_through).then_some((last, end_offset))
-    }
-
-    /// Everything at or below is trimmed.
-    #[must_use]
-    pub(crate) const fn trimmed_through(&self) -> Version {
-        self.trimmed_through
-    }
-
-    pub(crate) const fn trim_stamp(&self) -> TrimStamp {
-        self.trim_stamp
-    }
-
-    /// Its trim, as the meta stores it.
-    pub(crate) const fn start(&self, stream: StreamId) -> StreamTrim {
-        let (through, first_offset) = (self.trimmed_through, self.trimmed_offset);
-        StreamTrim { stream, through, first_offset, last_gone: self.last_gone }
-    }
-
-    /// The offset that the next record gets.
-    #[must_use]
-    pub(crate) const fn next_offset(&self) -> Offset {
-        self.next_offset
-    }
-
-    /// The offset of the first untrimmed record, or of the next record if there is none.
-    #[must_use]
-    pub(crate) const fn first_offset(&self) -> Offset {
-        self.trimmed_offset
-    }
-
-    /// An upper bound on the version of the last trimmed block: a consumer that has read through it misses
-    /// nothing.
-    ///
-    /// It is the trim's own version, instead of the block's, if the trim ended among the blocks that are
-    /// indexed on disk, or beyond the end of this replica.
-    #[must_use]
-    pub(crate) const fn last_gone(&self) -> Version {
-        self.last_gone
-    }
-
-    fn last_gone_after_trim(&self, through: Version, first_offset: Offset) -> Version {
-        if first_offset > self.next_offset {
-            // Another replica has trimmed more than this one holds.
-            return through;
-        }
-        let count = self.blocks.partition_point(|block| block.version <= through);
-        if let Some(last) = count.checked_sub(1) {
-            self.blocks[last].version
-        } else if self.on_disk.last <= through {
-            self.last_gone.max(self.on_disk.last)
-        } else if first_offset > self.trimmed_offset {
-            // The exact version would need an index lookup, so use the upper bound.
-            through
-        } else {
-            self.last_gone
-        }
-    }
-
-    /// The bytes of the untrimmed blocks; an estimate for those that are indexed on disk.
-    #[must_use]
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes + self.on_disk.bytes
-    }
 }
 
 #[cfg(test)]

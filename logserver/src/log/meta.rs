@@ -28,7 +28,8 @@ use super::{Log, Purpose};
 use crate::format::history::HistoryList;
 use crate::format::manifest::Manifest;
 use crate::format::meta::journal::TrimJournal;
-use crate::format::meta::{Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
+use crate::format::meta::trim_map::TrimMap;
+use crate::format::meta::{Extensions, Meta, RELEASED, SegmentEnd, StreamTrim, slot_of};
 use crate::format::segment::EpochStart;
 use crate::format::witness::Witness;
 
@@ -40,8 +41,8 @@ pub(crate) struct MetaSlots {
     /// The epoch starts that may drop older frames which are still on disk. The last is the latest
     /// recruitment.
     epochs: Vec<EpochStart>,
-    trims: BTreeMap<StreamId, StreamTrim>,
-    /// The same trims, if the last write had them as a journal.
+    trims: TrimMap,
+    /// The same trims, with the histories and evictions, if the last write had them as a journal.
     journal: Option<TrimJournal>,
     /// The disk requests of the write in flight.
     request_count: usize,
@@ -71,6 +72,10 @@ pub(crate) struct MetaSlots {
 /// The write that copies a change to the second slot uses the log lane, between two flushes, up to this size.
 const COPY_IN_LOG_LANE_BYTES: u64 = 64 << 10;
 
+/// Up to this many times `journal_trims_min` trimmed streams, a slot can still be written without packing.
+/// Such a slot is several times as large, and the file never shrinks.
+const PLAIN_TRIMS_FACTOR: u64 = 128;
+
 /// The most ranges of skipped versions that are kept. Older ranges are merged, which only makes idempotency
 /// ids expire later.
 const SKIPPED_MAX: usize = 32;
@@ -81,7 +86,7 @@ impl MetaSlots {
             node,
             locked: Epoch::ZERO,
             epochs: Vec::new(),
-            trims: BTreeMap::new(),
+            trims: TrimMap::default(),
             journal: None,
             request_count: 0,
             ends: BTreeMap::new(),
@@ -100,14 +105,16 @@ impl MetaSlots {
     }
 
     /// Restores the state that opening found on disk.
-    pub(super) fn restore(meta: &Meta, manifest: Manifest, history: HistoryList) -> Self {
+    pub(super) fn restore(meta: &Meta, extensions: Extensions) -> Self {
+        let Extensions { manifest, history, packed: mut trims } = extensions;
+        trims.extend(meta.trims.iter().map(known_gone));
         Self {
-            manifest,
+            manifest: manifest.unwrap_or_default(),
             history,
             durable: meta.generation,
             locked: meta.locked,
             epochs: meta.epochs.clone(),
-            trims: meta.trims.iter().map(|trim| (trim.stream, known_gone(trim))).collect(),
+            trims,
             ends: meta.ends.iter().map(|end| (end.segment, end.last_sequence)).collect(),
             clean_shutdown: meta.clean_shutdown,
             written: meta.generation,
@@ -147,8 +154,8 @@ impl MetaSlots {
         self.epochs.iter().any(|start| start.epoch > epoch && start.previous_version < version)
     }
 
-    pub(super) fn trims(&self) -> impl Iterator<Item = &StreamTrim> {
-        self.trims.values()
+    pub(super) fn trims(&self) -> impl Iterator<Item = StreamTrim> {
+        self.trims.iter()
     }
 
     /// The latest epoch that recruited this server.
@@ -220,26 +227,27 @@ impl MetaSlots {
         if self.is_released(stream) {
             return self.touch(false);
         }
-        let of_history = self.history.streams.get(&stream).map(|history| &history.trim);
-        let start = of_history.or(self.trims.get(&stream)).copied();
+        let of_history = self.history.streams.get(&stream).map(|history| history.trim);
+        let start = of_history.or(self.trims.get(stream));
         self.history.evictions.evict(start.unwrap_or(StreamTrim::none(stream)), eviction);
         self.free(StreamTrim::after(&eviction))
     }
 
     fn is_released(&self, stream: StreamId) -> bool {
-        self.trims.get(&stream).is_some_and(|trim| trim.through == RELEASED)
+        self.trims.get(stream).is_some_and(|trim| trim.through == RELEASED)
     }
 
     /// Advances where a stream starts on the disk.
     fn free(&mut self, trim: StreamTrim) -> u64 {
-        let old = self.trims.get(&trim.stream).copied().unwrap_or(trim);
+        let old = self.trims.get(trim.stream).unwrap_or(trim);
         // For a stream with a history, `old` is its log start.
-        if let Some(history) = self.history.streams.get_mut(&trim.stream) {
+        if let Some(mut history) = self.history.streams.get(&trim.stream).copied() {
             if trim.through < old.through {
                 history.trim = further(history.trim, trim);
+                self.history.streams.insert(trim.stream, history);
                 return self.touch(false);
             }
-            self.history.streams.remove(&trim.stream);
+            self.history.streams.remove(trim.stream);
         }
         self.set_log_start(further(old, trim));
         self.touch(false)
@@ -247,8 +255,8 @@ impl MetaSlots {
 
     /// Sets where a stream starts in the log. For a stream with a history, that may go back.
     pub(super) fn set_log_start(&mut self, start: StreamTrim) {
-        self.trims.insert(start.stream, start);
-        self.journal.iter_mut().for_each(|journal| journal.push(&start));
+        self.trims.extend([start]);
+        self.journal.iter_mut().for_each(|journal| journal.push(start));
     }
 
     /// The last frame of segment `id`, if it was recorded because the next segment was recycled.
@@ -350,24 +358,27 @@ impl MetaSlots {
     /// The next generation as a whole slot.
     fn next(&mut self) -> (File, Bytes) {
         self.journal = None;
-        let meta =
-            Meta { trims: self.trims.values().copied().collect(), ..self.begin_generation() };
+        self.history.stop_tracking();
+        let meta = Meta { trims: self.trims.iter().collect(), ..self.begin_generation() };
         (File::Meta(meta.slot()), meta.encode_all(&self.manifest, &self.history))
     }
 
     /// The pages that the next generation changes in its slot, by file offset.
     fn next_pages(&mut self, journal_trims_min: u64, state: LogState) -> Vec<(u64, Bytes)> {
+        let count = self.trims.len() as u64;
+        let plain_count = count.min(journal_trims_min.saturating_mul(PLAIN_TRIMS_FACTOR));
         // A journal takes more space. After a clean shutdown, a release without it can open the log.
-        if (self.trims.len() as u64) < journal_trims_min
-            || state == LogState::Full
-            || self.clean_shutdown.is_some()
-        {
+        let may_grow = state != LogState::Full && self.clean_shutdown.is_none();
+        if count < journal_trims_min || (count == plain_count && !may_grow) {
             return vec![(0, self.next().1)];
         }
         let meta = self.begin_generation();
-        self.journal.take_if(|journal| journal.needs_compaction(self.trims.len()));
-        let journal = self.journal.get_or_insert_with(|| TrimJournal::new(self.trims.values()));
-        journal.encode(&meta, &self.manifest, &self.history)
+        let wanted = || TrimJournal::capacity_for(&self.trims, plain_count as usize, &self.history);
+        let capacity = if may_grow { wanted() } else { 0 };
+        self.journal.iter_mut().for_each(|journal| journal.push_changes(&mut self.history));
+        self.journal.take_if(|journal| journal.needs_compaction(capacity));
+        let new = || TrimJournal::new(&self.trims, &mut self.history, capacity);
+        self.journal.get_or_insert_with(new).encode(&meta, &self.manifest, &self.history)
     }
 
     pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io, state: LogState) {
@@ -394,7 +405,7 @@ impl MetaSlots {
 
     /// The first offset of `stream` according to the meta, which may be ahead of the index.
     pub(crate) fn first_offset(&self, stream: StreamId) -> Offset {
-        self.trims.get(&stream).map_or(Offset::ZERO, |trim| trim.first_offset)
+        self.trims.get(stream).map_or(Offset::ZERO, |trim| trim.first_offset)
     }
 
     /// The latest epoch in which this server was recruited or caught up, and the version at which it began
@@ -513,6 +524,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::history::{Series, StreamHistory};
 
     fn trim(through: u64, first_offset: u64) -> StreamTrim {
         StreamTrim {
@@ -555,14 +567,28 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_writes_a_few_pages_however_many_streams_are_trimmed() {
-        for count in [2000, 20_000] {
+    fn a_trim_writes_a_few_pages_however_many_streams_are_trimmed_evicted_or_moved() {
+        for (count, has_lists) in [(2000, false), (20_000, false), (2000, true), (20_000, true)] {
             let mut meta = MetaSlots::new(NodeId(1));
             let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
             (0..count).for_each(|stream| meta.set_log_start(of(stream, 5)));
+            for stream in (0..count).filter(|_| has_lists).map(StreamId) {
+                if stream.0 % 2 == 0 {
+                    let mut eviction = Eviction::empty(stream, Offset(1));
+                    eviction.last = Version(1000);
+                    eviction.end_offset = Offset(2);
+                    meta.evict(eviction);
+                } else {
+                    let history =
+                        StreamHistory { series: Series::LOG.next(), trim: of(stream.0, 5) };
+                    meta.history.streams.insert(stream, history);
+                    meta.set_log_start(of(stream.0, 1000));
+                }
+            }
             let (mut slots, mut written_bytes) = ([Vec::new(), Vec::new()], 0);
             for through in 6..2006 {
-                meta.trim(of(through * 7 % 500, through));
+                let first_offset = Offset(1 + through / 1000);
+                meta.trim(StreamTrim { first_offset, ..of(through * 7 % 500, through) });
                 for (offset, data) in meta.next_pages(1024, LogState::Open) {
                     let slot = &mut slots[usize::from(slot_of(meta.written))];
                     let range = offset as usize..offset as usize + data.len();
@@ -573,12 +599,23 @@ mod tests {
                     slot[range].copy_from_slice(&data);
                 }
                 if through % 97 == 0 {
-                    let stored = Meta::decode(&slots[usize::from(slot_of(meta.written))]).unwrap();
-                    assert!(stored.trims.iter().eq(meta.trims()), "generation {}", meta.written);
+                    let slot = &slots[usize::from(slot_of(meta.written))];
+                    let (stored, _, history) = Meta::decode_all(slot).unwrap();
+                    assert_eq!(*history.streams, *meta.history.streams);
+                    assert!(history.evictions.iter().eq(meta.history.evictions.iter()));
+                    assert!(
+                        stored.trims.into_iter().eq(meta.trims()),
+                        "generation {}",
+                        meta.written
+                    );
                 }
             }
             assert!(written_bytes / 2000 < 12 << 10, "{written_bytes} bytes for {count} streams");
             let compact = meta.next_pages(1024, LogState::Full);
+            assert!(slots.iter().all(|slot| compact[0].1.len() <= slot.len()), "the file grows");
+            if has_lists {
+                continue;
+            }
             assert!(compact[0].1.len() <= (count as usize * 32).next_multiple_of(4096) + 4096);
             meta.mark_clean(Sequence(1));
             assert_eq!(
@@ -587,6 +624,24 @@ mod tests {
                 "release 0.3.0 reads this format"
             );
         }
+    }
+
+    #[test]
+    fn very_many_trims_stay_packed_on_a_full_disk_and_at_a_clean_shutdown() {
+        let mut meta = MetaSlots::new(NodeId(1));
+        let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
+        (0..20_000).for_each(|stream| meta.set_log_start(of(stream, 5)));
+        let file_bytes = meta.next_pages(16, LogState::Open)[0].1.len();
+        assert!(file_bytes < 20_000 * 10, "{file_bytes}");
+        (0..20_000).for_each(|stream| meta.set_log_start(of(stream, 9 + stream * 100)));
+        meta.mark_clean(Sequence(1));
+        let slot = meta.next_pages(16, LogState::Full).remove(0).1;
+        assert!(slot.len() <= file_bytes, "{} of {file_bytes}", slot.len());
+        let (stored, extensions) = Meta::decode_packed(&slot).unwrap();
+        assert_eq!((stored.trims.len(), stored.clean_shutdown), (0, Some(Sequence(1))));
+        assert!(MetaSlots::restore(&stored, extensions).trims().eq(meta.trims()));
+        let plain = meta.next_pages(20_000, LogState::Open).remove(0).1;
+        assert_eq!(plain[8], 2, "a higher knob allows a downgrade");
     }
 
     #[test]

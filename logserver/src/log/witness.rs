@@ -59,7 +59,7 @@ impl Log {
         // commits nothing. Its only blocks are copied ones, which lie below its first version.
         let has_commits = || {
             let first = start.plus(FENCE_JUMP_VERSIONS);
-            let mut streams = self.store.index().streams();
+            let mut streams = self.store.index().unpacked_streams();
             self.appender.known_committed() > start
                 || streams.any(|(_, of)| of.after(first).next().is_some())
         };

@@ -351,8 +351,7 @@ fn state_of(log: &Log, stream: StreamId) -> StreamState {
 
 /// The estimated bytes of a stream's blocks on the disk, through the served limit.
 pub(super) fn visible_bytes(log: &Log, stream: StreamId) -> u64 {
-    let entry = log.index().stream(stream);
-    let hidden = entry.into_iter().flat_map(|of| of.after(log.served_limit()));
+    let hidden = log.index().blocks_after(stream, log.served_limit());
     log.store().stream_bytes(stream) - hidden.map(|block| u64::from(block.bytes)).sum::<u64>()
 }
 

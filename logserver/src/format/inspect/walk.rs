@@ -13,7 +13,7 @@ use common::{Epoch, NodeId, SegmentId, Sequence, Version};
 
 use crate::format::contents::{PAGE_ENTRIES, PageEntry, check_index_page, page_entry};
 use crate::format::frame::{FRAME_HEADER_BYTES, parse_header};
-use crate::format::meta::{MetaChoice, choose, extensions_of};
+use crate::format::meta::{MetaChoice, choose_with_history};
 use crate::format::scan::{ScanEnd, ScanStart, ScannedFrame, Scanner};
 use crate::format::segment::{
     CompactedEnd, Footer, SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader, TRAILER_BYTES,
@@ -95,10 +95,9 @@ pub(super) struct Tip {
 impl Directory {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let (zero, one) = (slot(path, 0)?, slot(path, 1)?);
-        let meta = choose(&zero, &one);
+        let (meta, history) = choose_with_history([&zero, &one]);
         let (mut trims, mut listed) = (Trims::default(), None);
         if let MetaChoice::Found { meta, .. } = &meta {
-            let (_, history) = extensions_of(meta, [&zero, &one]);
             (trims, listed) = (Trims::new(meta, &history), Some(history.files));
         }
         let mut directory = Self {

@@ -73,7 +73,7 @@ fn what_is_dropped_gives_its_offsets_back() {
 #[test]
 fn a_hole_is_found_when_blocks_are_restored() {
     let mut index = Index::default();
-    index.restore_trim(&trim(5, 4));
+    index.restore_trims([trim(5, 4)]);
     assert_eq!(index.restore(S, block(5, 0, 4)), Ok(None));
     assert_eq!(index.restore(S, block(10, 4, 2)), Ok(Some(IsFirst::Yes)));
     let error = index.restore(S, block(20, 7, 1)).unwrap_err();
@@ -86,7 +86,7 @@ fn a_hole_is_found_when_summaries_are_restored() {
     let next = StreamSummary { end_offset: Offset(9), ..next };
     for (through, first) in [(0, 0), (10, 2), (25, 5)] {
         let mut index = Index::default();
-        index.restore_trim(&trim(through, first));
+        index.restore_trims([trim(through, first)]);
         assert!(matches!(index.restore_summary(&summary()), Ok(Some(_))));
         assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
         assert_eq!((index.block_count(), index.assign(S, Version(90), 1)), (6, Offset(9)));
@@ -94,7 +94,7 @@ fn a_hole_is_found_when_summaries_are_restored() {
     let mut index = Index::default();
     let error = index.restore_summary(&next).unwrap_err();
     assert_eq!((error.expected, error.found), (Offset(0), Offset(6)));
-    index.restore_trim(&trim(30, 6));
+    index.restore_trims([trim(30, 6)]);
     assert_eq!(index.restore_summary(&summary()), Ok(None), "all of it is trimmed");
     assert!(matches!(index.restore_summary(&next), Ok(Some(_))));
 }
@@ -147,4 +147,25 @@ fn ranges_are_exclusive_below_and_inclusive_above() {
     assert_eq!(stream.last_through(Version(9)), None);
     assert_eq!(index.resident(S, Version(20)).unwrap().base_offset, Offset(2));
     assert_eq!(index.resident(S, Version(21)), None);
+}
+
+#[test]
+fn a_stream_without_blocks_is_packed_and_continues_where_it_ended() {
+    let mut index = three_blocks();
+    index.restore_trims([1, 900].map(|id| StreamTrim { stream: StreamId(id), ..trim(5, 4) }));
+    assert_eq!(index.assign(S, Version(40), 1), Offset(6));
+    index.trim(S, Version(31), Offset(6), |_| {});
+    assert_eq!(index.unpacked_streams().count(), 1, "a block waits for its location");
+    assert!(index.streams().map(|(stream, _)| stream).eq([StreamId(1), S, StreamId(900)]));
+    assert_eq!(index.insert(S, block(40, 6, 1)), IsFirst::Yes);
+    index.trim(S, Version(45), Offset(7), |_| {});
+    index.stamp_trim(S);
+    assert_eq!((index.unpacked_streams().count(), index.stream_count()), (0, 3));
+    let packed = index.stream(S).unwrap();
+    assert_eq!(packed.start(S), StreamTrim { last_gone: Version(40), ..trim(45, 7) });
+    assert_eq!(packed.trim_stamp(), index.last_trim_stamp());
+    assert_eq!(index.file(SegmentId(1), &summary()), 0);
+    assert_eq!(index.assign(S, Version(50), 1), Offset(7));
+    assert_eq!((index.stream(S).unwrap().last_gone(), index.stream_count()), (Version(40), 3));
+    index.check();
 }

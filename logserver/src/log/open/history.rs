@@ -157,10 +157,10 @@ impl Opening {
             }
         }
         log.inbound.restart_at(log.meta.inbound().map_or(Version::ZERO, |of| of.through));
-        for (stream, in_log) in log.store.index().streams() {
+        for (stream, _) in log.store.history_index().streams() {
             let end = log.store.history_of(stream).map(|history| history.next_offset());
-            if let Some(end) = end.filter(|end| *end != in_log.first_offset()) {
-                let start = in_log.first_offset();
+            let start = log.store.index().stream(stream).map(|in_log| in_log.first_offset());
+            if let Some((end, start)) = end.zip(start).filter(|(end, start)| end != start) {
                 return corrupt(format!("records {end} to {start} of {stream} are missing"));
             }
         }
@@ -180,7 +180,7 @@ impl Opening {
         }
         cx.note(Note::Warning { code: "move_restarted", detail });
         log.end_inbound();
-        log.meta.history.streams.retain(|_, of| of.series != series);
+        log.meta.history.streams.retain(|of| of.series != series);
         log.meta.history.files.retain(|id, _| Series::of(*id) != series);
         log.store.drop_files_of(series);
         Ok(())

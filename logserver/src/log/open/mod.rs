@@ -35,7 +35,7 @@ use self::doubt::InDoubt;
 use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
 use crate::format::Flaw;
-use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose, extensions_of};
+use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose_decoded};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
 use crate::format::witness::Witness;
@@ -395,23 +395,25 @@ impl Opening {
             return Ok(());
         }
         let slots = self.meta_slots.clone();
-        for (slot, bytes) in (0..).zip(&slots) {
-            if let Err(MetaError::Flaw(Flaw::Format { found })) = Meta::decode(bytes) {
-                return unknown_format(File::Meta(slot), found);
+        let slots = slots.each_ref().map(|slot| &slot[..]);
+        let decoded = slots.map(Meta::decode_packed);
+        for (slot, decoded) in (0..).zip(&decoded) {
+            if let Err(MetaError::Flaw(Flaw::Format { found })) = decoded {
+                return unknown_format(File::Meta(slot), *found);
             }
         }
         let has_segments = !self.found.is_empty();
         let has_files = (0..2).any(|slot| self.files.contains_key(&File::Meta(slot)));
-        self.meta_flaw = match choose(&slots[0], &slots[1]) {
+        let (choice, extensions) = choose_decoded(slots, decoded);
+        self.meta_flaw = match choice {
             MetaChoice::Found { meta, .. } if meta.node != log.store.node() => {
                 let detail =
                     format!("the directory is {}'s, this is {}", meta.node, log.store.node());
                 return Err(Damage { reason: "foreign_log", detail });
             }
             MetaChoice::Found { meta, .. } => {
-                let (manifest, history) = extensions_of(&meta, [&slots[0], &slots[1]]);
-                self.has_manifest = manifest.is_some();
-                log.meta = MetaSlots::restore(&meta, manifest.unwrap_or_default(), history);
+                self.has_manifest = extensions.manifest.is_some();
+                log.meta = MetaSlots::restore(&meta, extensions);
                 None
             }
             MetaChoice::Fresh | MetaChoice::FirstTorn { .. } if !has_segments => None,

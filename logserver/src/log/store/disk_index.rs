@@ -473,7 +473,7 @@ impl Store {
             }
         } else {
             for stream in &segment.streams {
-                let within = self.index.stream(*stream).into_iter().flat_map(|of| of.within(id));
+                let within = self.index.blocks_within(*stream, id);
                 let durable = within.take_while(|block| block.version <= durable);
                 blocks.extend(durable.map(|block| (*stream, *block)));
             }

@@ -18,7 +18,6 @@ use super::Store;
 use crate::format::evictions::Evicted;
 use crate::format::meta::{RELEASED, StreamTrim};
 use crate::log::Edition;
-use crate::log::index::Stream;
 use crate::log::segments::Segment;
 
 /// The approximate limit on the stream summaries that one round of evictions covers.
@@ -40,7 +39,7 @@ impl Store {
 
     /// The version through which the disk has no block of `stream`, because of a trim or an eviction.
     pub(crate) fn freed_through(&self, stream: StreamId) -> Version {
-        self.oldest_part(stream).map_or(Version::ZERO, Stream::trimmed_through)
+        self.oldest_part(stream).map_or(Version::ZERO, |of| of.trimmed_through())
     }
 
     /// The evicted part of a stream, unless the stream is still being copied.

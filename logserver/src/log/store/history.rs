@@ -13,6 +13,7 @@
 //! when a trim reaches its log start. A file is removed once it has no live block, and the meta on disk no
 //! longer lists it.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use common::disk::{File, PAGE_BYTES};
@@ -73,12 +74,12 @@ impl Segment {
 
 impl Store {
     /// The oldest part of a stream that this log has, which says where the stream starts on the disk.
-    pub(super) fn oldest_part(&self, stream: StreamId) -> Option<&Stream> {
+    pub(super) fn oldest_part(&self, stream: StreamId) -> Option<Cow<'_, Stream>> {
         self.history_of(stream).or_else(|| self.index.stream(stream))
     }
 
     /// The history of a stream, unless it is still being copied.
-    pub(crate) fn history_of(&self, stream: StreamId) -> Option<&Stream> {
+    pub(crate) fn history_of(&self, stream: StreamId) -> Option<Cow<'_, Stream>> {
         self.history.index.stream(stream).filter(|_| self.index.trimmed_through(stream) != RELEASED)
     }
 
@@ -97,13 +98,13 @@ impl Store {
     /// The estimated bytes of a stream's live blocks, including a history that is still being copied.
     pub(crate) fn stream_bytes(&self, stream: StreamId) -> u64 {
         let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
-        parts.into_iter().flatten().map(Stream::bytes).sum()
+        parts.into_iter().flatten().map(|of| of.bytes()).sum()
     }
 
     /// Like [`Store::stream_bytes`], with the most that a history file adds to each block.
     pub(crate) fn stream_file_bytes(&self, stream: StreamId) -> u64 {
         let parts = [&self.index, &self.history.index].map(|index| index.stream(stream));
-        let block_count: u64 = parts.into_iter().flatten().map(Stream::block_count).sum();
+        let block_count: u64 = parts.into_iter().flatten().map(|of| of.block_count()).sum();
         self.stream_bytes(stream) + block_count * BLOCK_OVERHEAD_BYTES
     }
 
@@ -114,7 +115,7 @@ impl Store {
 
     /// The series that has the stream's first live block above `after`.
     pub(super) fn series_after(&self, stream: StreamId, after: Version) -> Series {
-        let last = self.history_of(stream).and_then(Stream::last_on_disk);
+        let last = self.history_of(stream).and_then(|of| of.last_on_disk());
         match last {
             Some((last, _)) if last > after => self.history.series[&stream],
             _ => Series::LOG,
@@ -178,7 +179,7 @@ impl Store {
 
     /// Frees all history of a stream. The caller removes it from the meta.
     pub(super) fn forget_history(&mut self, stream: StreamId) {
-        let end = self.history.index.stream(stream).map_or(Offset::ZERO, Stream::next_offset);
+        let end = self.history.index.stream(stream).map_or(Offset::ZERO, |of| of.next_offset());
         self.trim_series(self.history.series[&stream], stream, Version::MAX, end);
         self.history.series.remove(&stream);
         self.history.index.remove(stream);
@@ -256,7 +257,7 @@ impl Store {
         self.segments.history.retain(|id, _| Series::of(*id) != series);
     }
 
-    pub(in crate::log) const fn history_index(&self) -> &Index {
+    pub(crate) const fn history_index(&self) -> &Index {
         &self.history.index
     }
 

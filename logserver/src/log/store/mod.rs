@@ -135,7 +135,7 @@ impl Store {
 
     /// Takes the trims and evictions of the meta, before any block is restored.
     pub(super) fn restore_trims(&mut self, meta: &MetaSlots) {
-        meta.trims().for_each(|trim| self.index.restore_trim(trim));
+        self.index.restore_trims(meta.trims());
         self.evictions = meta.history.evictions.clone();
     }
 
@@ -208,9 +208,8 @@ impl Store {
         for (id, segment) in &self.segments.log {
             let is_listed =
                 |summary: &StreamSummary| summary.last > self.index.trimmed_through(summary.stream);
-            let has_blocks = |stream: &StreamId| {
-                self.index.stream(*stream).is_some_and(|of| of.within(*id).next().is_some())
-            };
+            let has_blocks =
+                |stream: &StreamId| self.index.blocks_within(*stream, *id).next().is_some();
             let live = match segment.segment_index.as_ref().filter(|_| *id <= self.on_disk.0) {
                 Some(segment_index) => segment_index.contents.summaries().filter(is_listed).count(),
                 None => segment.streams.iter().filter(|stream| has_blocks(stream)).count(),

@@ -7,7 +7,6 @@ use super::Store;
 use crate::format::history::{Series, StreamHistory};
 use crate::format::meta::{RELEASED, StreamTrim};
 use crate::log::inbound::released;
-use crate::log::index::Stream;
 use crate::log::meta::MetaSlots;
 
 impl Store {
@@ -63,12 +62,12 @@ impl Store {
     ) {
         if !is_attached {
             self.forget_series(series);
-            meta.history.streams.retain(|_, of| of.series != series);
+            meta.history.streams.retain(|of| of.series != series);
         }
         for stream in self.inbound_streams(meta) {
             if self.index.trimmed_through(stream) == RELEASED {
                 self.forget_history(stream);
-                meta.history.streams.remove(&stream);
+                meta.history.streams.remove(stream);
             }
         }
         let evicted = self.evictions.iter().map(|of| of.trim.stream);
@@ -92,7 +91,7 @@ impl Store {
             return;
         }
         self.trim_series(series, stream, through, first_offset);
-        let last_gone = self.history.index.stream(stream).map_or(through, Stream::last_gone);
+        let last_gone = self.history.index.stream(stream).map_or(through, |of| of.last_gone());
         let trim = StreamTrim { stream, through, first_offset, last_gone };
         meta.history.streams.insert(stream, StreamHistory { series, trim });
         meta.touch(false);

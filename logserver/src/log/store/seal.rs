@@ -84,7 +84,7 @@ impl Store {
         assert!(segment.segment_index.is_none(), "{id} is listed once");
         let mut entries = Vec::with_capacity(segment.block_count);
         for stream in &segment.streams {
-            let within = self.index.stream(*stream).into_iter().flat_map(|of| of.within(id));
+            let within = self.index.blocks_within(*stream, id);
             entries.extend(within.map(|block| block.entry(*stream)));
         }
         let contents = Contents::new(&entries);

@@ -160,11 +160,11 @@ pub(in crate::role) fn gather(
     bytes_max: u64,
 ) -> Found<Gathered> {
     let in_memory =
-        |stream: &StreamId| Some((*stream, log.index().stream(*stream)?.after(after).copied()));
+        |stream: &StreamId| (*stream, log.index().blocks_after(*stream, after).copied());
     let Some(Part { mut blocks, resident, through }) =
         log.store().on_disk_after(streams, after, bytes_max)?
     else {
-        return Ok(merge(streams.iter().filter_map(in_memory), after, limit, bytes_max));
+        return Ok(merge(streams.iter().map(in_memory), after, limit, bytes_max));
     };
     if resident.is_empty() {
         blocks.sort_by_key(|(stream, _)| *stream);
@@ -172,9 +172,7 @@ pub(in crate::role) fn gather(
     }
     let mut all = BTreeMap::<StreamId, Box<dyn Iterator<Item = BlockRef>>>::new();
     all.extend(blocks.into_iter().map(|(stream, of)| (stream, Box::new(of) as _)));
-    all.extend(
-        resident.iter().filter_map(in_memory).map(|(stream, of)| (stream, Box::new(of) as _)),
-    );
+    all.extend(resident.iter().map(in_memory).map(|(stream, of)| (stream, Box::new(of) as _)));
     Ok(merge(all.into_iter(), after, through.min(limit), bytes_max))
 }
 

@@ -349,7 +349,7 @@ impl Pulls {
         self.entered.check_all(waiting.sum());
         let limit = self.told.unwrap_or(limit);
         for Pull { streams, after, .. } in self.waiting.values().map(|waiting| &waiting.pull) {
-            let in_log = |stream| Some(log.index().stream(stream)?.after(*after).next()?.version);
+            let in_log = |stream| Some(log.index().blocks_after(stream, *after).next()?.version);
             let in_history = |stream| Some(log.store().history_of(stream)?.last_on_disk()?.0);
             let versions = streams.iter().flat_map(|stream| [in_log(*stream), in_history(*stream)]);
             let missed = versions.flatten().find(|version| after < version && *version <= limit);
@@ -657,7 +657,7 @@ fn has_news(log: &Log, pull: &Pull, limit: Version) -> bool {
         return true;
     }
     let news = |stream: &StreamId| {
-        let next = log.index().stream(*stream)?.after(pull.after).next()?;
+        let next = log.index().blocks_after(*stream, pull.after).next()?;
         Some(next.version <= limit)
     };
     pull.streams.iter().any(|stream| news(stream) == Some(true))

@@ -197,7 +197,7 @@ fn is_behind(log: &Log, pull: &Pull) -> bool {
     is_on_disk
         || needs_archive(log, pull)
         || pull.streams.iter().any(|stream| {
-            let next = index.stream(*stream).and_then(|entry| entry.after(pull.after).next());
+            let next = index.blocks_after(*stream, pull.after).next();
             let next = next.filter(|block| block.version <= limit);
             next.is_some_and(|block| tail.body(*stream, block.version).is_none())
         })

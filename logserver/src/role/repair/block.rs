@@ -5,9 +5,9 @@
 //!
 //! queued --reread--> intact: the read error was transient                          --> forgotten
 //!    ^        `----> corrupt --body in the tail-------------------------.
-//!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread --> repaired
-//!    |                  `--no replica has it--> the archive, compared----^
-//!    `--- after `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
+//!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread -->
+//! repaired    |                  `--no replica has it--> the archive, compared----^    `--- after
+//! `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
 //! ```
 //!
 //! # Invariants
@@ -607,7 +607,7 @@ impl LogServer {
             Err(missing) => return self.suspend_request(cx, missing, (from, epoch), fetch),
         };
         if cx.has_bug(InjectedBug::MendUncompared) {
-            let other = self.log.index().stream(stream).and_then(|of| of.after(version).next());
+            let other = self.log.index().blocks_after(stream, version).next();
             block =
                 other.copied().filter(|other| other.version <= self.log.served_limit()).or(block);
         }

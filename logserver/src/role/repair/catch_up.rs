@@ -56,7 +56,6 @@ use common::{
 use super::copying::{Copying, Task};
 use super::follower::{Aim, Follower, Round, cut};
 use super::rebuild::is_obsolete;
-use crate::log::index::Stream;
 use crate::log::{Accepted, AcceptedBlock, Log};
 use crate::role::epoch::Stuck;
 use crate::role::{LogServer, refuse_role};
@@ -155,7 +154,7 @@ impl LogServer {
     pub(in crate::role) fn begin_own_epoch(&mut self, epoch: Epoch, certain: Version) -> bool {
         let is_cut = self.log.begin_epoch(epoch, certain);
         // A log that is rebuilt in part can end below its history, whose ids are not copied again (I16).
-        let moved = self.log.store().history_of(StreamId::IDS).and_then(Stream::last_on_disk);
+        let moved = self.log.store().history_of(StreamId::IDS).and_then(|of| of.last_on_disk());
         self.ids.drop_above(moved.map_or(certain, |(last, _)| last.max(certain)));
         self.pulls.drop_above(certain);
         is_cut

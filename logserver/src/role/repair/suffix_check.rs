@@ -69,6 +69,7 @@ fn last_copied(log: &Log, catch_up: &CatchUp) -> Version {
     if log.epoch() <= catch_up.present_in {
         return Version::ZERO;
     }
-    let ends = log.index().streams().filter_map(|(_, stream)| stream.last_through(log.last()));
+    let ends =
+        log.index().unpacked_streams().filter_map(|(_, stream)| stream.last_through(log.last()));
     ends.map(|(version, _)| version.min(log.last())).max().unwrap_or_default()
 }

@@ -232,7 +232,7 @@ fn journaled_trims_survive_a_crash_at_any_step_and_the_loss_of_a_slot() {
         }
     }
     assert_eq!(trimmed(&mut rig).len() as u64, STREAMS);
-    assert_eq!(rig.disk.peek(File::Meta(0), 0, 4096)[8], 5, "the slot's format");
+    assert_eq!(rig.disk.peek(File::Meta(0), 0, 4096)[8], 6, "the slot's format");
     trim(&mut rig, 500, 60);
     let mut is_acknowledged = false;
     while !is_acknowledged {

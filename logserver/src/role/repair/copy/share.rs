@@ -38,9 +38,10 @@ impl TrimPage {
         let (lowest, count_max) =
             (if wants_all { Version::ZERO } else { copy.after }, request.trims_max);
         // Neither a trim nor an eviction lies above the start of its stream in the log.
-        let changed = log
-            .index()
-            .streams()
+        let changed = (log.index().last_trim_stamp() > after)
+            .then(|| log.index().streams())
+            .into_iter()
+            .flatten()
             .filter(|(_, of)| of.trim_stamp() > after && of.trimmed_through() > lowest);
         let mut changed = Vec::from_iter(changed.map(|(stream, of)| (of.trim_stamp(), stream)));
         let mut through = log.index().last_trim_stamp().max(after);
@@ -86,15 +87,22 @@ impl ShareCache {
         let known = core::mem::take(&mut self.known);
         let (mut known, after) =
             (known.into_iter().filter(|_| is_alike).peekable(), request.copy.after);
-        for (stream, entry) in log.index().streams() {
-            // A history ends at or below the start of the stream in the log.
-            let has_later = entry.last_through(Version::MAX).is_some_and(|(last, _)| last > after)
-                || (entry.trimmed_through() > after && log.store().history_of(stream).is_some());
-            if has_later {
-                while known.next_if(|(earlier, _)| *earlier < stream).is_some() {}
-                let same = known.next_if(|(id, _)| *id == stream);
-                self.known.push(same.unwrap_or_else(|| (stream, is_in_share(cx, request, stream))));
-            }
+        let in_log = log.index().unpacked_streams().filter_map(|(stream, entry)| {
+            entry.last_through(Version::MAX).is_some_and(|(last, _)| last > after).then_some(stream)
+        });
+        // A history ends at or below the start of the stream in the log.
+        let moved =
+            log.store().history_index().streams().map(|(stream, _)| stream).filter(|stream| {
+                log.index().trimmed_through(*stream) > after
+                    && log.store().history_of(*stream).is_some()
+            });
+        let mut streams = Vec::from_iter(in_log.chain(moved));
+        streams.sort();
+        streams.dedup();
+        for stream in streams {
+            while known.next_if(|(earlier, _)| *earlier < stream).is_some() {}
+            let same = known.next_if(|(id, _)| *id == stream);
+            self.known.push(same.unwrap_or_else(|| (stream, is_in_share(cx, request, stream))));
         }
         self.known.iter().filter_map(|(stream, is_in)| is_in.then_some(*stream)).collect()
     }
