@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
-/// What is known of the catalog. It has at most one entry for each stream that was ever created.
+/// What is known of the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     pub(super) streams: BTreeMap<StreamId, (String, Kind)>,
@@ -43,6 +43,20 @@ impl Names {
     pub(crate) fn merge(&mut self, newer: Self) {
         self.streams.extend(newer.streams);
         self.next_id = self.next_id.max(newer.next_id);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.streams.len()
+    }
+
+    pub(crate) fn evict(&mut self) {
+        self.streams.clear();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn sample(count: usize) -> Self {
+        let streams = (0..count as u64).map(|id| (StreamId(id), (String::new(), Kind::Plain)));
+        Self { streams: streams.collect(), ..Self::default() }
     }
 
     /// The wanted streams, live or deleted, and those whose companions they are.

@@ -30,6 +30,8 @@ const HELD_BYTES_OF_CONNECTION_MAX: usize = 32 << 20;
 /// What a held message, and each stream that it names, counts for beside keys and records.
 const MESSAGE_BYTES: usize = 1024;
 const STREAM_BYTES: usize = 32;
+/// With more cached names, all are read again as they are needed. Each takes about 100 bytes.
+const NAMES_MAX: usize = 1 << 18;
 const RETRY_AFTER_MS: u32 = 100;
 
 /// Whether the catalog could be read.
@@ -65,10 +67,18 @@ impl Guard {
         match access::check_pulled(&self.access.grants(&caller.principal), &self.names, pulled) {
             Verdict::Allowed => Ok(()),
             Verdict::Denied(denied) => Err(self.access.deny(caller, &denied)),
-            // A former cluster admin's pull needed no names. Its next one is judged in full.
+            // The names were evicted, or a former cluster admin needed none. The next pull is judged in full.
             Verdict::Invalid(_) | Verdict::NeedsNames(_) => {
-                Err(Refusal::new(Code::Overloaded, "the policy has changed"))
+                Err(Refusal::new(Code::Overloaded, "the pull must be checked again"))
             }
+        }
+    }
+
+    /// Call it before a message is judged that no lookup has covered. A held message relies on the names that
+    /// were known when it came.
+    fn evict_names(&mut self) {
+        if self.names.len() > NAMES_MAX && self.held.is_empty() {
+            self.names.evict();
         }
     }
 
@@ -162,6 +172,9 @@ impl Peers {
         lookup: Option<Lookup>,
         machine: &Machine,
     ) -> Option<Envelope> {
+        if let (Some(guard), None) = (&mut self.guard, &lookup) {
+            guard.evict_names();
+        }
         // The connection may have closed while the message was held.
         let caller = self.get(id)?.caller.as_ref()?;
         let guard = self.guard.as_ref().expect("only a policy makes callers");
@@ -233,4 +246,26 @@ fn held_bytes(message: &Message, missing_count: usize) -> usize {
         other => other.commit_request().map_or(0, request_bytes) as usize,
     };
     MESSAGE_BYTES + content + missing_count * STREAM_BYTES
+}
+
+#[test]
+fn too_many_names_are_evicted_once_no_message_relies_on_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "[principals.any]\nread = ['*']\n").unwrap();
+    let mut guard = Guard::new(&Access::open(Some(file.path()), None).unwrap().unwrap());
+    guard.names = Names::sample(NAMES_MAX);
+    guard.evict_names();
+    assert_eq!(guard.names.len(), NAMES_MAX);
+
+    let describe = common::message::Describe { request: common::RequestId(1), streams: Vec::new() };
+    let (node, incarnation) = Default::default();
+    let from = common::Endpoint { node, incarnation, role: common::Role::Client };
+    let envelope = Envelope { from, to: from, epoch: common::Epoch(1), message: describe.into() };
+    guard.held.push((ConnectionId(1), envelope));
+    guard.names = Names::sample(NAMES_MAX + 1);
+    guard.evict_names();
+    assert_eq!(guard.names.len(), NAMES_MAX + 1);
+    guard.held.clear();
+    guard.evict_names();
+    assert_eq!(guard.names.len(), 0);
 }
