@@ -384,6 +384,7 @@ impl Knobs {
                 self.transaction_bytes_max,
                 "hold the largest transaction (see transaction_bytes_max)",
             ),
+            ("pull_streams_max", self.pull_streams_max, 1, "read the catalog"),
         ] {
             if value < min {
                 return Err(format!("{name} ({value}) must be at least {min} to {purpose}"));
