@@ -103,6 +103,7 @@ impl Session {
             // Clients spread over the replicas.
             rotation: cx.rng.below(1 << 16) as u32,
             ends_at_deletion: ends_at_deletion && !is_raw,
+            passes_deletions: from.passes_deletions,
             start_check: StartCheck::new(ends_at_deletion && !is_raw && after > Version::ZERO),
             ..Puller::default()
         };

@@ -13,7 +13,7 @@ use crate::transaction::{Attempts, Options};
 
 /// The fields of `millrace.Record`, with the stream's id for its name.
 type RecordFields = (u64, u64, u16, u8, Bytes, Bytes, Option<i64>, Vec<(Bytes, Bytes)>);
-type BatchFields = (u64, u64, Vec<RecordFields>, bool, Vec<(u64, String)>);
+type BatchFields = (u64, u64, Vec<RecordFields>, bool, Vec<(u64, String)>, Vec<u64>);
 
 #[pyclass(frozen, module = "millrace._native")]
 pub(crate) struct Reader(Exclusive<Batches>);
@@ -158,7 +158,8 @@ impl From<FilterTerms> for Filter {
 fn batch_fields(batch: sdk::Batch) -> BatchFields {
     let records = batch.records.into_iter().map(record_fields).collect();
     let created = batch.created.into_iter().map(|(id, name)| (id.0, name)).collect();
-    (batch.version.0, batch.commit_time.0, records, batch.may_be_partial, created)
+    let deleted = batch.deleted.into_iter().map(|id| id.0).collect();
+    (batch.version.0, batch.commit_time.0, records, batch.may_be_partial, created, deleted)
 }
 
 fn record_fields(delivered: sdk::Delivered) -> RecordFields {

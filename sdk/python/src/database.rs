@@ -175,11 +175,13 @@ impl Database {
         start: Start,
         prefix: Option<String>,
         watermarks: Option<Timeout>,
-        skip_deleted_through: u64,
+        deletions: (u64, bool),
     ) -> Result<Call> {
+        let (skip_deleted_through, continues) = deletions;
         let options = SubscribeOptions::new()
             .start(start.into())
             .skip_deleted_through(Version(skip_deleted_through));
+        let options = if continues { options.continue_after_deletions() } else { options };
         let options = prefix.into_iter().fold(options, SubscribeOptions::prefix);
         let options = watermarks
             .into_iter()

@@ -54,6 +54,18 @@ def test_a_subscription_by_prefix_skips_a_deleted_stream_only_on_request(db):
         assert values([days.next_batch()]) == [b"next"]
 
 
+def test_a_subscription_by_prefix_can_continue_after_a_deletion(db):
+    kept, gone = db.stream("cart.1"), db.stream("cart.2")
+    with db.subscribe("carts", prefix="cart.", continue_after_deletions=True) as carts:
+        db.append(gone, "closed")
+        closed = carts.next_batch()
+        db.delete(gone)
+        carts.checkpoint(closed.version)
+        db.append(kept, "next")
+        assert carts.next_batch().deleted == ("cart.2",)
+        assert values([closed, carts.next_batch()]) == [b"closed", b"next"]
+
+
 def test_a_batch_has_a_whole_transaction(db, stream, table):
     def body(tx):
         tx.append(stream, b"\xff", key="k", event_time=NOON, headers=[("h", "1"), ("h", "2")])

@@ -147,10 +147,10 @@ impl Session {
     }
 
     fn read_past(&mut self, cx: &mut Cx<'_>, id: PullerId, at_least: Version) {
-        if self.pullers[&id].streams.len() > LOOKUP_STREAMS_MAX {
+        if self.pullers[&id].watched_streams().len() > LOOKUP_STREAMS_MAX {
             self.set_catalog_extent(cx, Extent::Whole);
         }
-        let streams = self.pullers[&id].streams.iter().copied();
+        let streams = self.pullers[&id].watched_streams().iter().copied();
         let past = if self.catalog.extent == Extent::Whole {
             let deleted = |stream| Some((self.catalog.replica.deleted_at(stream)?, stream));
             if let Some((version, stream)) = streams.filter_map(deleted).min() {

@@ -21,6 +21,7 @@ pub struct PullFrom {
     pub(super) bytes_max: Option<u64>,
     pub(super) is_raw: bool,
     pub(super) ends_at_deletion: bool,
+    pub(super) passes_deletions: bool,
     pub(super) is_unlimited: bool,
     pub(super) prefix: Option<String>,
 }
@@ -73,6 +74,14 @@ impl PullFrom {
     #[must_use]
     pub const fn until_deleted(mut self) -> Self {
         self.ends_at_deletion = true;
+        self
+    }
+
+    /// Of [`PullFrom::until_deleted`], keeps only the check of its start.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn past_deletions(mut self) -> Self {
+        self.passes_deletions = true;
         self
     }
 
@@ -160,6 +169,8 @@ pub(in crate::session) struct Puller {
     pub(super) busy: BTreeSet<Endpoint>,
     pub(super) failed: Option<Error>,
     pub(in crate::session) ends_at_deletion: bool,
+    /// It watches the catalog only for its start.
+    pub(super) passes_deletions: bool,
     /// The first known deletion of one of its streams, if it ends there.
     pub(super) deletion: Option<(Version, StreamId)>,
     pub(in crate::session) start_check: StartCheck,
@@ -169,9 +180,14 @@ pub(in crate::session) struct Puller {
 }
 
 impl Puller {
+    /// The streams at whose deletion it ends.
+    pub(in crate::session) fn watched_streams(&self) -> &[StreamId] {
+        if self.ends_at_deletion && !self.passes_deletions { &self.streams } else { &[] }
+    }
+
     /// Returns whether this ends the puller earlier.
     pub(in crate::session) fn note_deletion(&mut self, version: Version, stream: StreamId) -> bool {
-        let is_read = self.ends_at_deletion && self.streams.binary_search(&stream).is_ok();
+        let is_read = self.watched_streams().binary_search(&stream).is_ok();
         let is_first = is_read && self.deletion.is_none_or(|(known, _)| version < known);
         if is_first {
             (self.deletion, self.want) = (Some((version, stream)), self.want.max(version));

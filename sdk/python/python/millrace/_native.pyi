@@ -23,7 +23,7 @@ __all__ = [
 
 _T = TypeVar("_T")
 _Record: TypeAlias = tuple[int, int, int, int, bytes, bytes, int | None, list[tuple[bytes, bytes]]]
-_Batch: TypeAlias = tuple[int, int, list[_Record], bool, list[tuple[int, str]]]
+_Batch: TypeAlias = tuple[int, int, list[_Record], bool, list[tuple[int, str]], list[int]]
 _Bounds: TypeAlias = tuple[Data | None, ...]
 _Options: TypeAlias = tuple[float | None, bytes | None]
 _Source: TypeAlias = Stream | Table
@@ -98,7 +98,7 @@ class Database:
         start: _Start,
         prefix: str | None,
         watermarks: float | None,
-        skip_deleted_through: int,
+        deletions: tuple[int, bool],
     ) -> Call[tuple[Reader, Checkpointer, list[Stream], int, list[int]]]: ...
     def unsubscribe(self, consumer: str, streams: list[_Source]) -> Call[object]: ...
     def wait_applied(self, consumer: str, streams: list[_Source], version: int) -> Call[object]: ...

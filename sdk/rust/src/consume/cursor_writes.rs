@@ -51,6 +51,10 @@ impl CursorWrites {
         lock(&self.cursors).extend(streams.iter().map(|id| (*id, Positions::default())));
     }
 
+    pub(super) fn remove(&self, stream: StreamId) {
+        lock(&self.cursors).remove(&stream);
+    }
+
     pub(super) fn has(&self, stream: StreamId) -> bool {
         lock(&self.cursors).contains_key(&stream)
     }

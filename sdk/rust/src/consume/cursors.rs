@@ -5,20 +5,21 @@
 //! [main cursor](common::internal::CursorTags) moves the position of all.
 
 mod change;
+mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use client::{Error, PullFrom};
+use client::Error;
 use common::catalog::check_name;
-use common::internal::{LedgerReplica, LedgerScope, SubscriptionId};
+use common::internal::SubscriptionId;
 
 pub(super) use self::change::Stored;
 use self::change::{Changed, Target, Write};
-use super::Batch;
 use super::cursor_writes::CursorWrites;
 use super::positions::{Positions, SnapshotCursor};
+use super::{Batch, OnDeletion};
 use crate::{Code, Database, Result, StreamId, Version, lock};
 
 /// What the record of a cursor takes of a transaction, beside its name. A stream may have two.
@@ -27,6 +28,8 @@ const CURSOR_BYTES: u64 = 128;
 #[derive(Clone, Debug)]
 pub(super) struct Cursors {
     pub(super) db: Database,
+    /// With [`OnDeletion::Continue`], a change leaves out the deleted streams.
+    pub(super) on_deletion: OnDeletion,
     /// Empty for a reader without cursors, whose starts are only checked.
     name: String,
     streams: Arc<Mutex<BTreeSet<StreamId>>>,
@@ -51,6 +54,7 @@ impl Cursors {
     pub(super) fn unnamed(db: &Database, streams: impl Iterator<Item = StreamId>) -> Self {
         Self {
             db: db.clone(),
+            on_deletion: OnDeletion::Fail,
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
             subscription: None,
@@ -63,6 +67,10 @@ impl Cursors {
     pub(super) fn of(self, subscription: Option<SubscriptionId>) -> Self {
         lock(&self.streams).extend(subscription.map(|id| id.main));
         Self { subscription, ..self }
+    }
+
+    pub(super) fn with_deletions(self, on_deletion: OnDeletion) -> Self {
+        Self { on_deletion, ..self }
     }
 
     /// For a consumer that must be the only one of its name. Call it before [`Cursors::open`].
@@ -161,6 +169,7 @@ impl Cursors {
     /// Must precede a checkpoint of the batch.
     pub(super) fn note_delivered(&self, batch: &Batch) {
         self.add_due(batch.records.iter().map(|record| record.stream), batch.version);
+        batch.deleted.iter().for_each(|stream| self.forget(*stream));
     }
 
     /// Says that the subscription reads no more.
@@ -183,48 +192,6 @@ impl Cursors {
         Ok(())
     }
 
-    /// Like [`Cursors::advance`], for a subscription in another process. It stays one subscription if its
-    /// other streams have no records through `through`, as those that the caller has not heard of yet.
-    pub(super) async fn advance_remote(self, through: Version) -> Result<()> {
-        let (name, streams) = (self.name.clone(), Arc::new(lock(&self.streams).clone()));
-        let find = move |ledger: &LedgerReplica| {
-            let id = ledger.tags(*streams.first()?, &name).subscription?;
-            let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
-            for (stream, tags) in
-                ledger.streams_of(&name).filter(|(_, of)| of.subscription == Some(id))
-            {
-                match (streams.contains(&stream), tags.inherits) {
-                    (true, true) => {
-                        inheriting.push((stream, ledger.cursor(stream, &name)?.through))
-                    }
-                    (true, false) => separate.push(stream),
-                    (false, true) if id.has_prefix => {
-                        omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through))
-                    }
-                    (false, _) => return None,
-                }
-            }
-            let has_main = ledger.tags(id.main, &name).subscription == Some(id);
-            let is_whole = has_main && separate.len() + inheriting.len() == streams.len();
-            omitted.retain(|(stream, position)| *stream != id.main && *position < through);
-            is_whole.then_some((id, separate, BTreeMap::from_iter(inheriting), omitted))
-        };
-        let read = || self.db.0.session.ledger_of(LedgerScope::consumer(&self.name), find.clone());
-        let (_, found) = self.db.retrying(read).await?;
-        let Some((id, separate, inheriting, omitted)) = found else {
-            return self.advance(through).await;
-        };
-        if !self.db.retrying(|| self.are_idle(&omitted, through)).await? {
-            return self.advance(through).await;
-        }
-        let whole = self.of(Some(id));
-        if whole.is_sparse() {
-            let behind = whole.with_records(&inheriting, through).await?;
-            lock(&whole.due).extend(separate.into_iter().chain(behind).map(|id| (id, through)));
-        }
-        whole.advance(through).await
-    }
-
     pub(super) async fn remove(&self) -> Result<()> {
         let gone = Target {
             through: Version::ZERO,
@@ -236,8 +203,15 @@ impl Cursors {
     }
 
     pub(super) async fn stored(&self) -> Result<BTreeMap<StreamId, Stored>> {
-        let streams = self.all();
-        Ok(self.db.retrying(|| self.read(&streams)).await?.stored)
+        self.stored_of(&self.all()).await
+    }
+
+    /// It also has the main cursor.
+    pub(super) async fn stored_of(
+        &self,
+        streams: &[StreamId],
+    ) -> Result<BTreeMap<StreamId, Stored>> {
+        Ok(self.db.retrying(|| self.read(streams)).await?.stored)
     }
 
     pub(super) fn unknown(&self, stream: StreamId) -> Error {
@@ -304,24 +278,6 @@ impl Cursors {
         })
     }
 
-    /// Whether the streams have no records from their lowest position through `through`.
-    async fn are_idle(
-        &self,
-        positions: &[(StreamId, Version)],
-        through: Version,
-    ) -> Result<bool, Error> {
-        let Some(after) = positions.iter().map(|(_, position)| *position).min() else {
-            return Ok(true);
-        };
-        let from = PullFrom::after(positions.iter().map(|(stream, _)| *stream).collect(), after);
-        match self.db.0.session.reader(from.bytes_max(1).unlimited()).await?.next(through).await {
-            Err(error) if [Code::Trimmed, Code::PermissionDenied].contains(&error.code()) => {
-                Ok(false)
-            }
-            pulled => Ok(pulled?.batches.first().is_none_or(|first| first.version > through)),
-        }
-    }
-
     /// The streams that have records after their positions, at least as of `version`.
     async fn with_records(
         &self,
@@ -341,7 +297,15 @@ impl Cursors {
         }
     }
 
-    fn all(&self) -> Vec<StreamId> {
+    /// For a deleted stream. The purge drops its cursor, which inherits its position until then.
+    fn forget(&self, stream: StreamId) {
+        lock(&self.streams).remove(&stream);
+        lock(&self.due).remove(&stream);
+        self.writes.iter().for_each(|own| own.remove(stream));
+    }
+
+    /// With the main cursor's stream first.
+    pub(super) fn all(&self) -> Vec<StreamId> {
         main_first(self.subscription.map(|id| id.main), lock(&self.streams).iter().copied())
     }
 

@@ -1,14 +1,15 @@
-//! Refuses to resume a subscription by prefix past the unread records of deleted streams. It would miss them,
-//! and get parts of their transactions.
+//! Refuses to resume a subscription past the unread records of deleted streams. It would miss them, and get
+//! parts of their transactions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use client::PullFrom;
 use common::catalog::Entry;
+use common::internal::Selector;
 
 use super::Start;
+use super::cursors::Cursors;
 use super::follower::Starts;
-use super::prefix::{Progress, lowest_applied};
+use super::prefix::{Progress, catalog_entries, last_cursors, lowest_applied};
 use crate::{Code, Database, Error, Result, StreamId, Version};
 
 pub(super) async fn check_deleted(
@@ -36,7 +37,8 @@ pub(super) async fn check_deleted(
     let mut applied: Starts = match (start, progress.applied, progress.began) {
         (Start::After(version), ..) => all_after(lowest_applied([version])).collect(),
         (_, None, Some(began)) => {
-            let since = db.retrying(|| deletions(db, began, latest)).await?.into_iter();
+            let since = catalog_entries(db, began, latest).await?.into_iter();
+            let since = since.filter(Entry::is_deletion).map(|entry| entry.stream);
             since.filter(|id| deleted.contains_key(id)).map(|id| (id, Version::ZERO)).collect()
         }
         (_, position, _) => all_after(position).collect(),
@@ -45,6 +47,45 @@ pub(super) async fn check_deleted(
     own.retain(|cursor| start == Start::Oldest && deleted.contains_key(&cursor.stream));
     own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
     applied.extend(own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)));
+    check_read(db, &applied, &deleted, (skip_through, latest)).await
+}
+
+/// Checks the earlier streams with the names of `listed`, if the consumer had cursors on those, and has none
+/// on the new ones.
+pub(super) async fn check_replaced(
+    cursors: &Cursors,
+    listed: &BTreeSet<StreamId>,
+    skip_through: Version,
+) -> Result<()> {
+    let (db, mut unread) = (&cursors.db, Vec::from_iter(listed.iter().copied()));
+    let stored = cursors.stored_of(&unread).await?;
+    unread.retain(|stream| stored[stream].position.is_none());
+    if unread.is_empty() {
+        return Ok(());
+    }
+    let mut own = last_cursors(cursors).await?;
+    own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
+    let Some(after) = own.last().map(|lowest| lowest.checkpoint.max(skip_through)) else {
+        return Ok(());
+    };
+    let selectors = unread.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
+    let catalog = db.look_up(selectors).await?;
+    let former = unread.iter().flat_map(|id| catalog.predecessors(*id));
+    let names = BTreeMap::from_iter(
+        former.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))),
+    );
+    own.retain(|cursor| names.contains_key(&cursor.stream));
+    let applied = own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)).collect();
+    check_read(db, &applied, &names, (skip_through, db.latest_version().await?)).await
+}
+
+/// Fails if one of the deleted streams had records after its position in `applied`.
+async fn check_read(
+    db: &Database,
+    applied: &Starts,
+    deleted: &BTreeMap<StreamId, String>,
+    (skip_through, latest): (Version, Version),
+) -> Result<()> {
     let states = db.describe_all(&Vec::from_iter(applied.keys().copied()), latest).await?;
     let unread = states.iter().filter(|of| of.last_version > skip_through.max(applied[&of.stream]));
     let Some(newest) = unread.max_by_key(|of| of.last_version) else { return Ok(()) };
@@ -54,25 +95,4 @@ pub(super) async fn check_deleted(
         deleted[&newest.stream], applied[&newest.stream], newest.last_version.0
     );
     Err(Error::new(Code::UnknownStream, detail))
-}
-
-/// The streams that were deleted after `after`, at least through `through`.
-async fn deletions(
-    db: &Database,
-    mut after: Version,
-    through: Version,
-) -> Result<Vec<StreamId>, client::Error> {
-    let mut reader = db.0.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
-    let mut found = Vec::new();
-    while after < through {
-        let pulled = reader.next(through).await?;
-        for batch in &pulled.batches {
-            for delivered in batch.records()? {
-                let entry = Entry::from_record(&delivered.record)?;
-                found.extend(entry.is_deletion().then_some(entry.stream));
-            }
-        }
-        after = pulled.through;
-    }
-    Ok(found)
 }

@@ -4,15 +4,16 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::{API_OUTCOMES, Entry, Kind};
+use common::catalog::Entry;
 use futures_util::{Stream, stream};
 
-use super::Batch;
 use super::changes::Changes;
 use super::cursors::Cursors;
 use super::follower::Follower;
 use super::positions::Positions;
+use super::prefix::created_under;
 use super::snapshots::Snapshots;
+use super::{Batch, OnDeletion};
 use crate::{Code, Error, Filter, Result, StreamId, Version, WallTime};
 
 pub(super) struct Delivery {
@@ -46,7 +47,7 @@ impl Delivery {
         let follower = Follower::new(&cursors.db, positions.starts.clone(), Filter::new());
         let changes = prefix.clone().map(|(prefix, listed)| Changes::new(prefix, listed));
         let delivery = Self {
-            follower: follower.with_changes(changes),
+            follower: follower.with_changes(changes).with_deletions(cursors.on_deletion),
             cursors,
             positions: Some(positions),
             snapshots: Snapshots::default(),
@@ -130,20 +131,23 @@ impl Delivery {
             for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
                 if entry.is_deletion() && new.is_empty() && self.follower.reads(entry.stream) {
-                    self.deletion.get_or_insert((entry.stream, batch.version));
+                    match self.cursors.on_deletion {
+                        OnDeletion::Fail => {
+                            self.deletion.get_or_insert((entry.stream, batch.version));
+                        }
+                        OnDeletion::Continue => batch.deleted.push(entry.stream),
+                    }
                 }
-                if entry.is_creation()
-                    && entry.kind != Kind::Internal
-                    && let Some(name) = entry.name.filter(|name| name.starts_with(prefix))
-                    && name != API_OUTCOMES
-                {
+                if let Some(name) = created_under(&entry, prefix) {
                     if !self.follower.reads(entry.stream) {
                         new.push((entry.stream, batch.version.minus_saturating(1)));
                     }
-                    batch.created.push((entry.stream, name));
+                    batch.created.push((entry.stream, name.to_owned()));
                 }
             }
-            if new.is_empty() && !(batch.records.is_empty() && batch.created.is_empty()) {
+            let changes_streams = !batch.created.is_empty() || !batch.deleted.is_empty();
+            if new.is_empty() && (changes_streams || !batch.records.is_empty()) {
+                batch.deleted.iter().for_each(|id| self.follower.note_deletion(*id, batch.version));
                 self.pulled.push_back(batch);
             }
         }

@@ -3,14 +3,15 @@
 //! A pull has one start, so a stream joins it when the others have reached that stream's start. With many
 //! streams under a prefix, it reads in *rounds*: each pulls only the streams with records through its end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::PullFrom;
 use client::handle::Reader;
+use common::LIFE_VERSIONS_MAX;
 
 use super::changes::Changes;
 use super::oldest::{self, Oldest};
-use super::{Batch, Start};
+use super::{Batch, OnDeletion, Start};
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version};
 
 /// For each stream, the last version that is not read.
@@ -26,6 +27,9 @@ pub(super) struct Follower {
     /// Everything through here has been returned.
     pub(super) through: Version,
     changes: Option<Changes>,
+    on_deletion: OnDeletion,
+    /// Its deleted streams, each with the version from which it need not be pulled.
+    deleted: VecDeque<(Version, StreamId)>,
     round: Option<Round>,
     /// The next offsets, so that a gap between two rounds is an error (I12).
     offsets: BTreeMap<StreamId, Offset>,
@@ -49,6 +53,8 @@ impl Follower {
             starts,
             filter,
             changes: None,
+            on_deletion: OnDeletion::Fail,
+            deleted: VecDeque::new(),
             round: None,
             offsets: BTreeMap::new(),
             reader: None,
@@ -58,6 +64,10 @@ impl Follower {
     /// Lets it read in rounds once it has many streams.
     pub(super) fn with_changes(self, changes: Option<Changes>) -> Self {
         Self { changes, ..self }
+    }
+
+    pub(super) fn with_deletions(self, on_deletion: OnDeletion) -> Self {
+        Self { on_deletion, ..self }
     }
 
     /// Waits for records, or until the log is known through `want`. Dropping the future loses nothing.
@@ -96,6 +106,12 @@ impl Follower {
         self.starts.contains_key(&stream)
     }
 
+    /// Stops pulling a stream some time after its deletion, because a write that a proxy has admitted by then
+    /// can still commit.
+    pub(super) fn note_deletion(&mut self, stream: StreamId, version: Version) {
+        self.deleted.push_back((version.plus(LIFE_VERSIONS_MAX), stream));
+    }
+
     /// Returns the versions after `through` again, now with these streams. It is within the last pull.
     pub(super) fn rewind_with(&mut self, streams: &[StreamId], through: Version) {
         assert!(through <= self.through, "a rewind from {} to {through}", self.through);
@@ -114,6 +130,7 @@ impl Follower {
 
     /// Only advances `through` if no stream has to be pulled.
     async fn open(&mut self, want: Version) -> Result<()> {
+        self.forget_deleted();
         let Self { db, starts, through, changes, round, .. } = self;
         round.take_if(|round| round.end <= *through);
         let is_sparse = starts.len() as u64 >= db.0.knobs.sparse_streams_min;
@@ -140,13 +157,26 @@ impl Follower {
         let from =
             known.into_iter().fold(from, |from, (stream, offset)| from.expect(stream, offset));
         let from = if self.reads(StreamId::CATALOG) { from.unlimited() } else { from };
-        self.reader = Some((self.db.0.session.reader(from.until_deleted()).await?, end));
+        let from = match self.on_deletion {
+            OnDeletion::Fail => from.until_deleted(),
+            OnDeletion::Continue => from.until_deleted().past_deletions(),
+        };
+        self.reader = Some((self.db.0.session.reader(from).await?, end));
         Ok(())
+    }
+
+    fn forget_deleted(&mut self) {
+        while let Some((_, stream)) = self.deleted.pop_front_if(|(end, _)| *end <= self.through) {
+            self.starts.remove(&stream);
+            self.offsets.remove(&stream);
+            if let Some(round) = &mut self.round {
+                round.streams.remove(&stream);
+            }
+        }
     }
 }
 
 /// A [`Start`], resolved for each stream.
-#[derive(Default)]
 pub(super) struct Resolved {
     pub(super) starts: Starts,
     pub(super) latest: Version,

@@ -42,6 +42,10 @@ pub struct Batch {
     /// The ids and names of the streams that this version adds to a subscription by
     /// [prefix](SubscribeOptions::prefix). Such a batch may have no records.
     pub created: Vec<(StreamId, String)>,
+    /// The streams that this version deletes, in a subscription that
+    /// [continues after deletions](SubscribeOptions::continue_after_deletions). A write that raced the
+    /// deletion may still follow.
+    pub deleted: Vec<StreamId>,
 }
 
 impl Batch {
@@ -52,8 +56,17 @@ impl Batch {
             records: Vec::new(),
             may_be_partial: false,
             created: Vec::new(),
+            deleted: Vec::new(),
         }
     }
+}
+
+/// What the deletion of one of its streams does to a subscription.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum OnDeletion {
+    #[default]
+    Fail,
+    Continue,
 }
 
 /// Where reading begins.

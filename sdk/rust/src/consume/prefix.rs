@@ -4,10 +4,11 @@
 //! under it. A consumer of an earlier release has none; its position is then derived from its other cursors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
-use common::catalog::{Kind, LastCursor, PREFIX_STREAMS};
+use common::catalog::{API_OUTCOMES, Entry, Kind, LastCursor, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
@@ -127,18 +128,56 @@ pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -
     Ok(())
 }
 
+/// The name of the stream that `entry` adds to a subscription by `prefix`, if any.
+pub(super) fn created_under<'a>(entry: &'a Entry, prefix: &str) -> Option<&'a str> {
+    let name =
+        entry.name.as_deref().filter(|_| entry.is_creation() && entry.kind != Kind::Internal);
+    name.filter(|name| name.starts_with(prefix) && *name != API_OUTCOMES)
+}
+
+/// The catalog's records in the versions `after < version <= through`.
+pub(super) async fn catalog_entries(
+    db: &Database,
+    after: Version,
+    through: Version,
+) -> Result<Vec<Entry>> {
+    let read = || async {
+        let mut reader =
+            db.0.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
+        let (mut entries, mut position) = (Vec::new(), after);
+        while position < through {
+            let pulled = reader.next(through).await?;
+            for batch in pulled.batches.iter().filter(|batch| batch.version <= through) {
+                for delivered in batch.records()? {
+                    entries.push(Entry::from_record(&delivered.record)?);
+                }
+            }
+            position = pulled.through;
+        }
+        Ok(entries)
+    };
+    db.retrying(read).await
+}
+
 /// Zero is no position: the cursor of a stream that was created since the last checkpoint may be there.
 pub(super) fn lowest_applied(positions: impl IntoIterator<Item = Version>) -> Option<Version> {
     positions.into_iter().filter(|position| *position > Version::ZERO).min()
 }
 
 /// The consumer's cursors on deleted streams, whether or not they are purged.
-async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
+pub(super) async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
     let (session, name) = (&cursors.db.0.session, cursors.name());
+    let (main, live) = (cursors.prefix_stream(), Arc::new(BTreeSet::from_iter(cursors.all())));
     let find = || async {
         // The ledger comes first: the catalog records the last cursors before they are dropped.
-        let own = name.to_owned();
-        let read = move |ledger: &LedgerReplica| ledger.positions([&*own], &BTreeSet::new());
+        let (consumer, live) = (name.to_owned(), Arc::clone(&live));
+        let read = move |ledger: &LedgerReplica| {
+            // The main cursor does not stand for these if all live ones were moved without it.
+            let own = ledger.streams_of(&consumer).filter(|(stream, tags)| {
+                tags.subscription.map(|id| id.main) == main && !live.contains(stream)
+            });
+            ledger.positions([&*consumer], &own.map(|(stream, _)| stream).collect())
+        };
         let (_, ledger) = session.ledger_of(LedgerScope::consumer(name), read).await?;
         let catalog = last_cursors_catalog(session, &ledger).await?;
         let remaining = catalog.remaining_cursors(&ledger).into_iter().map(|(_, cursor)| cursor);

@@ -8,13 +8,13 @@ use common::internal::SubscriptionId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cursors::{Cursors, Stored};
-use super::deleted::check_deleted;
+use super::deleted::{check_deleted, check_replaced};
 use super::delivery::Delivery;
-use super::follower::{Resolved, resolve};
+use super::follower::resolve;
 use super::oldest::{self, Oldest};
 use super::positions::{Positions, SnapshotCursor};
 use super::prefix::{self, Progress};
-use super::{Pull, Start, Subscription};
+use super::{OnDeletion, Pull, Start, Subscription};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
 /// Each watermark costs a read version and a pull.
@@ -28,6 +28,7 @@ pub struct SubscribeOptions {
     prefix: Option<String>,
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
+    on_deletion: OnDeletion,
 }
 
 /// What a start after a version does to cursors before that version.
@@ -97,12 +98,16 @@ impl Database {
         options: SubscribeOptions,
         earlier: EarlierCursors,
     ) -> Result<(Subscription, Vec<u64>)> {
-        let SubscribeOptions { start, prefix, watermarks, skip_deleted_through } = options;
+        let SubscribeOptions { start, prefix, watermarks, skip_deleted_through, on_deletion } =
+            options;
         let given = start.given();
         if prefix.is_some() && start == Start::Newest {
             let detail = "a prefix cannot start at the newest version, because a restart would skip the \
                           records of new streams: start after a version instead";
             return Err(Error::new(Code::Malformed, detail));
+        }
+        if prefix.is_none() && on_deletion == OnDeletion::Continue {
+            return Err(Error::new(Code::Malformed, "continue_after_deletions needs a prefix"));
         }
         let (count, max) = (streams.len(), self.0.knobs.pull_streams_max);
         // A subscription by prefix also names the catalog.
@@ -120,12 +125,14 @@ impl Database {
             listed_at = Some(self.latest_at_least(given).await?);
             matching = self.streams_with_prefix(prefix).await?;
         }
-        let all = Vec::from_iter(streams.iter().copied().chain(&matching));
-        let resolved = match listed_at {
-            Some(_) if all.is_empty() => Resolved::default(),
-            _ => resolve(self, &all, Start::After(given)).await?,
+        let mut all = Vec::from_iter(streams.iter().copied().chain(&matching));
+        let required = if on_deletion == OnDeletion::Continue { streams } else { &all };
+        let latest = match listed_at {
+            Some(_) if all.is_empty() => Version::ZERO,
+            Some(_) if required.is_empty() => self.latest_version().await?,
+            _ => resolve(self, required, Start::After(given)).await?.latest,
         };
-        let ids = resolved.starts.keys().copied();
+        let ids = all.iter().map(|stream| stream.id);
         let listed = BTreeSet::from_iter(streams.iter().map(|stream| stream.id));
         let cursors = match consumer {
             Some(name) => {
@@ -136,16 +143,19 @@ impl Database {
                     selection: xxh3_64(&Vec::from_iter(
                         listed.iter().flat_map(|id| id.0.to_be_bytes()),
                     )),
-                    began: listed_at.unwrap_or(resolved.latest),
+                    began: listed_at.unwrap_or(latest),
                 }))
             }
             None => Cursors::unnamed(self, ids),
         };
+        let cursors = cursors.with_deletions(on_deletion);
         let cursors =
             if earlier == EarlierCursors::Advance { cursors.exclusive() } else { cursors };
         cursors.check_count(0)?;
         if let Start::After(version) = start {
             cursors.check_not_replaced(version).await?;
+        } else if start == Start::Oldest && consumer.is_some() && !listed.is_empty() {
+            check_replaced(&cursors, &listed, skip_deleted_through).await?;
         }
         let mut progress = Progress::default();
         if let Some(prefix) = &prefix {
@@ -153,7 +163,14 @@ impl Database {
             check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
         }
         let mut positions =
-            open_cursors(&cursors, start, earlier, resolved.latest, &matching, &progress).await?;
+            open_cursors(&cursors, start, earlier, latest, &matching, &progress).await?;
+        // A stream that was deleted meanwhile is not read, so it must have no unread records either.
+        let is_read = |stream: &Stream| positions.starts.contains_key(&stream.id);
+        if let Some(prefix) = prefix.as_ref().filter(|_| !all.iter().copied().all(is_read)) {
+            self.0.session.check_not_deleted(listed.iter().copied().collect()).await?;
+            check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
+            all.retain(|stream| is_read(stream));
+        }
         let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
         trimmed_streams.retain(|_| start == Start::Oldest);
         positions.skip_through(given);
@@ -190,10 +207,18 @@ impl SubscribeOptions {
         Self { prefix: Some(prefix.into()), ..self }
     }
 
-    /// Accepts that deleted streams under the prefix have lost their records through `version`. Otherwise a
-    /// subscription that resumes before such a record fails with [`Code::UnknownStream`].
+    /// Accepts that deleted streams under the prefix, or with the names of its streams, have lost their
+    /// records through `version`. Otherwise resuming before such a record fails with [`Code::UnknownStream`].
     pub fn skip_deleted_through(self, version: Version) -> Self {
         Self { skip_deleted_through: version, ..self }
+    }
+
+    /// Continues when one of its streams is deleted, and names it in
+    /// [`Batch::deleted`](crate::Batch::deleted). It needs a [prefix](SubscribeOptions::prefix). A deleted
+    /// stream's records are soon trimmed, and a subscription that has not read them by then fails with
+    /// [`Code::Trimmed`].
+    pub fn continue_after_deletions(self) -> Self {
+        Self { on_deletion: OnDeletion::Continue, ..self }
     }
 
     /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.

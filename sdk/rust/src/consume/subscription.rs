@@ -55,6 +55,30 @@ impl Database {
         self.cursors(consumer, streams)?.advance_remote(version).await
     }
 
+    /// Like [`Database::advance_cursors`], also for all of the consumer's cursors under `prefix`.
+    #[doc(hidden)]
+    pub async fn advance_prefix(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        prefix: &str,
+        version: Version,
+    ) -> Result<()> {
+        self.latest_at_least(version).await?;
+        self.cursors(consumer, streams)?.advance_prefix(prefix, version).await
+    }
+
+    /// Like [`Database::unsubscribe`], also for the consumer's cursors and position under `prefix`.
+    #[doc(hidden)]
+    pub async fn unsubscribe_prefix(
+        &self,
+        consumer: &str,
+        streams: &[&Stream],
+        prefix: &str,
+    ) -> Result<()> {
+        self.cursors(consumer, streams)?.remove_prefix(prefix).await
+    }
+
     /// Removes a consumer's or a service's cursors, so that they no longer retain records. With its last one
     /// under a prefix, the consumer also loses its position there.
     pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {

@@ -156,12 +156,14 @@ class Database(Runner, Closing):
         prefix: str | None = None,
         watermarks: float | None = None,
         skip_deleted_through: int = 0,
+        continue_after_deletions: bool = False,
     ) -> Subscription:
         """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none.
 
         `prefix` adds the streams and tables whose names start with it, also those that are created later.
         After `watermarks` seconds without records, an empty batch reports the latest version.
         A deleted stream under the prefix is an error if it had unread records after `skip_deleted_through`.
+        A deletion fails a running subscription, unless it has a prefix and `continue_after_deletions`.
         """
         sources, position = stream_list(streams), start_position(start, after)
         # A prefix that covers a topic's further partitions reads all of them.
@@ -169,7 +171,7 @@ class Database(Runner, Closing):
             [stream for stream in sources if prefix is None or not f"{stream.name}/".startswith(prefix)]
         )
         opening = self._handle.subscribe(
-            consumer, sources, position, prefix, watermarks, skip_deleted_through
+            consumer, sources, position, prefix, watermarks, (skip_deleted_through, continue_after_deletions)
         )
         reader, checkpointer, found, whole_after, trimmed = await wait(opening)
         return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))

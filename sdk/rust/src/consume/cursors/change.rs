@@ -13,6 +13,7 @@ use common::internal::{
 use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry};
 
 use super::Cursors;
+use crate::consume::OnDeletion;
 use crate::consume::follower::Starts;
 use crate::consume::positions::{Positions, SnapshotCursor};
 use crate::{Code, Result, StreamId, Version, WallTime};
@@ -82,7 +83,7 @@ impl Cursors {
         let mut all = Changed::default();
         for some in streams.chunks(self.commit_streams_max()) {
             let Changed { positions, separate, skipped } =
-                self.db.retrying(|| self.try_change(some, &decide)).await?;
+                self.change_at_once(some, &decide).await?;
             all.positions.starts.extend(positions.starts);
             all.positions.snapshots.extend(positions.snapshots);
             all.positions.trimmed_streams.extend(positions.trimmed_streams);
@@ -150,6 +151,34 @@ impl Cursors {
         let (read_version, (stored, cursor_count, has_others)) =
             self.db.0.session.ledger_of(scope, read).await?;
         Ok((Found { read_version, stored, cursor_count }, has_others))
+    }
+
+    async fn change_at_once(
+        &self,
+        streams: &[StreamId],
+        decide: impl Fn(StreamId, Stored) -> Result<Target, Error>,
+    ) -> Result<Changed> {
+        // A deleted stream takes no cursor, and its purge drops the old one and trims.
+        const AFTER_DELETION: [Code; 3] = [Code::UnknownStream, Code::UnknownCursor, Code::Trimmed];
+        let mut streams = streams.to_vec();
+        loop {
+            let error = match self.db.retrying(|| self.try_change(&streams, &decide)).await {
+                Err(error) if AFTER_DELETION.contains(&error.code()) => error,
+                changed => return changed,
+            };
+            if self.on_deletion == OnDeletion::Fail {
+                return Err(error);
+            }
+            let catalog =
+                self.db.look_up(streams.iter().copied().map(Selector::Deleted).collect()).await?;
+            let is_gone =
+                |id: &mut StreamId| Some(*id) != self.prefix_stream() && catalog.is_deleted(*id);
+            let deleted = Vec::from_iter(streams.extract_if(.., is_gone));
+            if deleted.is_empty() {
+                return Err(error);
+            }
+            deleted.into_iter().for_each(|stream| self.forget(stream));
+        }
     }
 
     async fn try_change(

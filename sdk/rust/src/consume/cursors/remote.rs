@@ -1,0 +1,189 @@
+//! Moves the cursors of a subscription that runs in another process, and is known only from the ledger.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use client::{Error, PullFrom};
+use common::catalog::{Kind, PREFIX_STREAMS};
+use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
+
+use super::Cursors;
+use crate::consume::OnDeletion;
+use crate::consume::prefix::{catalog_entries, created_under};
+use crate::{Code, Result, StreamId, Version, lock};
+
+impl Cursors {
+    /// Like [`Cursors::advance`]. It stays one subscription if its other streams have no records through
+    /// `through`, as those that the caller has not heard of yet.
+    pub(in crate::consume) async fn advance_remote(self, through: Version) -> Result<()> {
+        let first = lock(&self.streams).first().copied();
+        let Some(id) = self.complete_subscription(first, through).await? else {
+            return self.advance(through).await;
+        };
+        self.advance_as(id, None, through).await
+    }
+
+    /// Advances these cursors, and all of the consumer's under `prefix`.
+    pub(in crate::consume) async fn advance_prefix(
+        self,
+        prefix: &str,
+        through: Version,
+    ) -> Result<()> {
+        let main = self.find_prefix_stream(prefix).await?;
+        let id = self.complete_subscription(main, through).await?;
+        let all = self.with_prefix(prefix).await?;
+        let Some(id) = id else {
+            if lock(&all.streams).is_empty() {
+                let detail = format!("the prefix {prefix:?} has no consumer named {:?}", all.name);
+                return Err(Error::new(Code::UnknownCursor, detail).into());
+            }
+            return all.advance(through).await;
+        };
+        let (name, streams) = (all.name.clone(), lock(&all.streams).clone());
+        let others = all.read_own(move |ledger| {
+            let own = ledger.streams_of(&name).filter(|(_, tags)| tags.subscription == Some(id));
+            Vec::from_iter(own.map(|(stream, _)| stream).filter(|id| !streams.contains(id)))
+        });
+        let others = others.await?;
+        let catalog =
+            all.db.look_up(others.iter().copied().map(Selector::Deleted).collect()).await?;
+        let deleted = others.into_iter().filter(|id| catalog.is_deleted(*id)).collect();
+        all.advance_as(id, Some(deleted), through).await
+    }
+
+    /// Removes these cursors, and all of the consumer's under `prefix`.
+    pub(in crate::consume) async fn remove_prefix(self, prefix: &str) -> Result<()> {
+        let main = self.find_prefix_stream(prefix).await?;
+        let all = self.with_prefix(prefix).await?;
+        all.remove().await?;
+        Self::new(&all.db, &all.name, main.into_iter())?.remove().await
+    }
+
+    async fn find_prefix_stream(&self, prefix: &str) -> Result<Option<StreamId>> {
+        let (session, name) = (&self.db.0.session, format!("{PREFIX_STREAMS}{prefix}"));
+        match self.db.retrying(|| session.find_of_kind(name.clone(), Kind::Internal)).await {
+            Err(error) if error.code() == Code::WrongKind => Ok(None),
+            found => found,
+        }
+    }
+
+    /// Adds the streams under `prefix` on which the consumer has a cursor.
+    async fn with_prefix(self, prefix: &str) -> Result<Self> {
+        let matching = self.db.streams_with_prefix(prefix).await?;
+        let streams = Vec::from_iter(matching.iter().map(|stream| stream.id));
+        let name = self.name.clone();
+        let own = self.read_own(move |ledger| {
+            Vec::from_iter(streams.iter().copied().filter(|id| ledger.cursor(*id, &name).is_some()))
+        });
+        let own = own.await?;
+        lock(&self.streams).extend(own);
+        Ok(self.with_deletions(OnDeletion::Continue))
+    }
+
+    /// The subscription of the cursor on `stream`. One by prefix first gets cursors on the streams that were
+    /// created through `through`, or its position would pass records that it still has to deliver.
+    async fn complete_subscription(
+        &self,
+        stream: Option<StreamId>,
+        through: Version,
+    ) -> Result<Option<SubscriptionId>> {
+        let Some(stream) = stream else { return Ok(None) };
+        let id = self.stored_of(&[stream]).await?[&stream].tags.subscription;
+        let Some(SubscriptionId { main, began, has_prefix: true, .. }) = id else { return Ok(id) };
+        let own = Self::new(&self.db, &self.name, [].into_iter())?;
+        let own = own.of(id).with_deletions(OnDeletion::Continue);
+        let Some(position) = own.stored().await?[&main].position else { return Ok(id) };
+        let entries = catalog_entries(&self.db, position.max(began), through).await?;
+        if entries.is_empty() {
+            return Ok(id);
+        }
+        let catalog = self.db.look_up(vec![Selector::Id(main)]).await?;
+        let prefix = catalog.name(main).and_then(|name| name.strip_prefix(PREFIX_STREAMS));
+        let is_new =
+            |entry: &_| prefix.is_some_and(|prefix| created_under(entry, prefix).is_some());
+        let mut created =
+            Vec::from_iter(entries.iter().filter(|of| is_new(of)).map(|of| of.stream));
+        let stored = own.stored_of(&created).await?;
+        created.retain(|stream| stored[stream].position.is_none());
+        own.add(&created, position, position.max(began)).await?;
+        Ok(id)
+    }
+
+    /// A checkpoint by prefix comes with the subscription's deleted streams, which do not count. It also takes
+    /// back the cursors that were moved on their own.
+    async fn advance_as(
+        self,
+        id: SubscriptionId,
+        deleted: Option<BTreeSet<StreamId>>,
+        through: Version,
+    ) -> Result<()> {
+        let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
+        let (is_by_prefix, deleted) = (deleted.is_some(), deleted.unwrap_or_default());
+        let found = self.read_own(move |ledger| {
+            let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
+            for (stream, tags) in ledger.streams_of(&name) {
+                match (streams.contains(&stream), tags.inherits) {
+                    _ if tags.subscription != Some(id) || deleted.contains(&stream) => {}
+                    (true, true) => {
+                        inheriting.push((stream, ledger.cursor(stream, &name)?.through))
+                    }
+                    (true, false) => separate.push(stream),
+                    (false, true) if id.has_prefix => {
+                        omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through));
+                    }
+                    (false, _) => return None,
+                }
+            }
+            let has_main = ledger.tags(id.main, &name).subscription == Some(id);
+            let is_own = |stream: &StreamId| ledger.tags(*stream, &name).subscription == Some(id);
+            let strays = Vec::from_iter(streams.iter().copied().filter(|id| !is_own(id)));
+            let is_whole = has_main && (strays.is_empty() || is_by_prefix);
+            separate.extend(strays);
+            omitted.retain(|(stream, position)| *stream != id.main && *position < through);
+            is_whole.then_some((separate, BTreeMap::from_iter(inheriting), omitted))
+        });
+        let Some((separate, inheriting, omitted)) = found.await? else {
+            return self.advance(through).await;
+        };
+        if !self.db.retrying(|| self.are_idle(&omitted, through)).await? {
+            return self.advance(through).await;
+        }
+        let whole = self.of(Some(id));
+        if whole.is_sparse() {
+            let behind = whole.with_records(&inheriting, through).await?;
+            lock(&whole.due).extend(separate.into_iter().chain(behind).map(|id| (id, through)));
+        }
+        whole.advance(through).await
+    }
+
+    /// Reads a ledger that has all cursors of this consumer.
+    async fn read_own<T: Send + 'static>(
+        &self,
+        read: impl Fn(&LedgerReplica) -> T + Send + Sync + 'static,
+    ) -> Result<T> {
+        let read = Arc::new(read);
+        let attempt = || {
+            let (scope, read) = (LedgerScope::consumer(&self.name), Arc::clone(&read));
+            self.db.0.session.ledger_of(scope, move |ledger: &LedgerReplica| read(ledger))
+        };
+        Ok(self.db.retrying(attempt).await?.1)
+    }
+
+    /// Whether the streams have no records from their lowest position through `through`.
+    async fn are_idle(
+        &self,
+        positions: &[(StreamId, Version)],
+        through: Version,
+    ) -> Result<bool, Error> {
+        let Some(after) = positions.iter().map(|(_, position)| *position).min() else {
+            return Ok(true);
+        };
+        let from = PullFrom::after(positions.iter().map(|(stream, _)| *stream).collect(), after);
+        match self.db.0.session.reader(from.bytes_max(1).unlimited()).await?.next(through).await {
+            Err(error) if [Code::Trimmed, Code::PermissionDenied].contains(&error.code()) => {
+                Ok(false)
+            }
+            pulled => Ok(pulled?.batches.first().is_none_or(|first| first.version > through)),
+        }
+    }
+}
