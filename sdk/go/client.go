@@ -76,6 +76,20 @@ func (c *Client) AdvanceCursor(ctx context.Context, consumer string, streams []s
 	return err
 }
 
+// AdvancePrefix is AdvanceCursor for a pull by prefix. The streams are those that it lists beside the prefix.
+func (c *Client) AdvancePrefix(ctx context.Context, consumer, prefix string, streams []string, version uint64) error {
+	request := &pb.AdvanceCursorRequest{Consumer: consumer, Prefix: &prefix, Streams: streams, Version: version}
+	_, err := call(ctx, c, stub.AdvanceCursor, request, idempotent)
+	return err
+}
+
+// DeletePrefixCursors removes a consumer's cursors and position under a prefix, like DeleteCursor.
+func (c *Client) DeletePrefixCursors(ctx context.Context, consumer, prefix string) error {
+	request := &pb.DeleteCursorRequest{Consumer: consumer, Prefix: &prefix}
+	_, err := call(ctx, c, stub.DeleteCursor, request, atMostOnce)
+	return err
+}
+
 // DeleteCursor removes a consumer's cursors. It is not sent again after an unknown outcome.
 func (c *Client) DeleteCursor(ctx context.Context, consumer string, streams []string) error {
 	request := &pb.DeleteCursorRequest{Consumer: consumer, Streams: streams}

@@ -165,6 +165,31 @@ func TestPullDoesNotResumeAfterADeletion(t *testing.T) {
 	}
 }
 
+func TestPullByPrefixContinuesAfterADeletionAndARestart(t *testing.T) {
+	n, client := setUp(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must(client.CreateStream(ctx, "gone"))
+	request := &pb.PullRequest{Prefix: new(""), Consumer: "c", Follow: true, ContinueAfterDeletions: true}
+	remove := sync.OnceFunc(func() { succeeds(t, client.DeleteStream(ctx, "gone")) })
+	for response, err := range client.Pull(ctx, request) {
+		succeeds(t, err)
+		remove()
+		if len(response.DeletedStreams) > 0 {
+			equal(t, response.DeletedStreams[0], "gone")
+			n.kill()
+			n.start()
+			must(client.Append(ctx, appendOf("next")))
+		}
+		if len(response.Records) > 0 {
+			succeeds(t, client.AdvancePrefix(ctx, "c", "", nil, response.Version))
+			break
+		}
+	}
+	succeeds(t, client.DeletePrefixCursors(ctx, "c", ""))
+	fails(t, client.AdvancePrefix(ctx, "c", "", nil, 1), "unknown_cursor")
+}
+
 // faultyStream fails once, after the first response that `after` accepts.
 type faultyStream struct {
 	grpc.ClientStream

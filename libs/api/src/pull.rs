@@ -6,10 +6,11 @@
 //! first, and skips what it has delivered.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use common::internal::Selector;
+use common::catalog::Kind;
+use common::internal::{LOOKUP_STREAMS_MAX, Selector};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::gateway::incomplete_topics;
@@ -31,18 +32,23 @@ const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
 /// How often a pull that follows looks for new partitions of its topics.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The names of the latest deleted streams are kept for the writes that raced their deletions.
+const DELETED_NAMES_MAX: usize = 65_536;
 
 struct Pull {
     db: Database,
     caller: Arc<dyn Caller>,
     subscription: Subscription,
     names: BTreeMap<StreamId, String>,
+    deleted_names: VecDeque<(StreamId, String)>,
+    /// Those that the end of the current version will report.
+    deleted_streams: Vec<String>,
     prefix: Option<String>,
     reported_topics: BTreeSet<String>,
     next_topic_check: Duration,
     /// Zero while the cluster has no stream.
     log_id: u64,
-    /// Of all streams when a pull by prefix was opened.
+    /// Of all streams when a pull by prefix was opened, and of its deleted ones.
     highest_id: u64,
     starts_hash: u64,
     last: Version,
@@ -92,20 +98,29 @@ impl Gateway {
         // Without `follow`, a watermark finds the end.
         let ms =
             if request.follow { request.watermark_ms.unwrap_or(DEFAULT_WATERMARK_MS) } else { 0 };
-        // A token reveals every deletion since it was issued.
-        let skipped = token.map_or(Version(request.skip_deleted_through), |_| Version::MAX);
+        // A token reveals every deletion since it was issued. After a whole version, the subscription can
+        // tell which of them have lost records.
+        let is_whole = |token: &Token| token.starts_hash.is_none() && token.version > Version::ZERO;
+        let strict_token =
+            token.filter(|token| !(request.continue_after_deletions && is_whole(token)));
+        let skipped = strict_token.map_or(Version(request.skip_deleted_through), |_| Version::MAX);
         let options = SubscribeOptions::new()
             .start(start)
             .watermarks(Duration::from_millis(ms.into()))
             .skip_deleted_through(skipped);
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
+        let options = if request.continue_after_deletions {
+            options.continue_after_deletions()
+        } else {
+            options
+        };
         let streams = self.db.find_all(&request.streams).await?;
         let (subscription, starts) =
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
         let count_through =
             |id| subscription.streams().iter().filter(|of| of.id().0 <= id).count() as u64;
         // After the listing, because a stream may have been deleted just before it.
-        if let Some(token) = token
+        if let Some(token) = strict_token
             && (count_through(token.highest_id) != token.stream_count
                 || self.highest_deleted(&request, token.version).await? > token.highest_id)
         {
@@ -125,11 +140,15 @@ impl Gateway {
         let latest = self.db.latest_at_least(version.max(subscription.whole_after())).await?;
         let added = subscription.streams().iter().map(describe).collect();
         let topics = self.db.incomplete_topics(&Vec::from_iter(subscription.streams())).await?;
+        let names =
+            subscription.streams().iter().map(|of| (of.id(), of.name().to_owned())).collect();
         let mut pull = Pull {
             db: self.db.clone(),
             caller,
             subscription,
-            names: BTreeMap::new(),
+            names,
+            deleted_names: VecDeque::new(),
+            deleted_streams: Vec::new(),
             prefix: request.prefix,
             reported_topics: BTreeSet::new(),
             next_topic_check: self.db.clock().now() + TOPIC_CHECK_INTERVAL,
@@ -177,9 +196,8 @@ impl Pull {
             if self.log_id == 0 {
                 self.log_id = read_log_id(&self.db).await?;
             }
-            for (id, name) in batch.created {
-                added.push(v1::Stream { id: id.0, ..describe(&self.db.find(&name).await?) });
-            }
+            added.extend(self.add_streams(batch.created).await?);
+            batch.deleted.into_iter().for_each(|stream| self.remove_stream(stream));
             if batch.version > self.version {
                 (self.version, self.commit_time_us) = (batch.version, batch.commit_time.0 as i64);
                 self.records = batch.records.into_iter();
@@ -190,6 +208,37 @@ impl Pull {
             }
         }
         Ok(None)
+    }
+
+    /// They may be deleted by now.
+    async fn add_streams(&mut self, created: Vec<(StreamId, String)>) -> Result<Vec<v1::Stream>> {
+        let mut added = Vec::new();
+        for some in created.chunks(LOOKUP_STREAMS_MAX / 4) {
+            let selectors = || some.iter().map(|(id, _)| Selector::Id(*id)).collect();
+            let catalog = self.db.retrying(|| self.db.session().look_up(selectors())).await?;
+            added.extend(some.iter().map(|(id, name)| {
+                let is_table = catalog.kind(*id).or(catalog.deleted_kind(*id)) == Some(Kind::Table);
+                v1::Stream { id: id.0, name: name.clone(), is_table }
+            }));
+        }
+        self.names.extend(created);
+        Ok(added)
+    }
+
+    fn remove_stream(&mut self, stream: StreamId) {
+        let Some(name) = self.names.remove(&stream) else { return };
+        self.highest_id = self.highest_id.max(stream.0);
+        if self.deleted_names.len() == DELETED_NAMES_MAX {
+            self.deleted_names.pop_front();
+        }
+        self.deleted_streams.push(name.clone());
+        self.deleted_names.push_back((stream, name));
+    }
+
+    fn name(&self, stream: StreamId) -> Result<&String> {
+        let deleted = || Some(&self.deleted_names.iter().rfind(|(id, _)| *id == stream)?.1);
+        let unknown = || Error::new(Code::UnknownStream, format!("stream {stream} was deleted"));
+        self.names.get(&stream).or_else(deleted).ok_or_else(unknown)
     }
 
     /// The topics that have become incomplete since the last check.
@@ -222,12 +271,11 @@ impl Pull {
     }
 
     fn respond(&mut self, added: Vec<v1::Stream>) -> Result<PullResponse> {
-        self.names.extend(added.iter().map(|stream| (StreamId(stream.id), stream.name.clone())));
         let (mut records, mut bytes, mut checked) = (Vec::new(), 0, None);
         while bytes <= RESPONSE_BYTES_MAX
             && let Some(delivered) = self.records.next()
         {
-            let name = &self.names[&delivered.stream];
+            let name = self.name(delivered.stream)?;
             // The policy may have been reloaded.
             if checked.replace(delivered.stream) != Some(delivered.stream) {
                 self.caller.require(Permission::Read(name))?;
@@ -255,6 +303,11 @@ impl Pull {
             partial,
             resume_token,
             added,
+            deleted_streams: if more {
+                Vec::new()
+            } else {
+                core::mem::take(&mut self.deleted_streams)
+            },
             done: Some(!more && self.version >= self.last),
             ..PullResponse::default()
         })

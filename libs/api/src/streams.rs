@@ -119,12 +119,15 @@ impl Gateway {
         caller: &dyn Caller,
         request: v1::AdvanceCursorRequest,
     ) -> Result<Empty> {
-        let v1::AdvanceCursorRequest { consumer, streams, version } = request;
-        let streams = self.streams_of_cursor(caller, &consumer, &streams).await?;
-        self.db
-            .advance_cursors(&consumer, &Vec::from_iter(&streams), Version(version))
-            .await
-            .map_err(unknown_if_transient)?;
+        let v1::AdvanceCursorRequest { consumer, streams, version, prefix } = request;
+        let streams =
+            self.streams_of_cursor(caller, &consumer, &streams, prefix.as_deref()).await?;
+        let (streams, version) = (Vec::from_iter(&streams), Version(version));
+        let advanced = match &prefix {
+            Some(prefix) => self.db.advance_prefix(&consumer, &streams, prefix, version).await,
+            None => self.db.advance_cursors(&consumer, &streams, version).await,
+        };
+        advanced.map_err(unknown_if_transient)?;
         Ok(Empty {})
     }
 
@@ -133,11 +136,15 @@ impl Gateway {
         caller: &dyn Caller,
         request: v1::DeleteCursorRequest,
     ) -> Result<Empty> {
-        let streams = self.streams_of_cursor(caller, &request.consumer, &request.streams).await?;
-        self.db
-            .unsubscribe(&request.consumer, &Vec::from_iter(&streams))
-            .await
-            .map_err(unknown_if_transient)?;
+        let v1::DeleteCursorRequest { consumer, streams, prefix } = request;
+        let streams =
+            self.streams_of_cursor(caller, &consumer, &streams, prefix.as_deref()).await?;
+        let streams = Vec::from_iter(&streams);
+        let deleted = match &prefix {
+            Some(prefix) => self.db.unsubscribe_prefix(&consumer, &streams, prefix).await,
+            None => self.db.unsubscribe(&consumer, &streams).await,
+        };
+        deleted.map_err(unknown_if_transient)?;
         Ok(Empty {})
     }
 
@@ -146,8 +153,12 @@ impl Gateway {
         caller: &dyn Caller,
         consumer: &str,
         names: &[String],
+        prefix: Option<&str>,
     ) -> Result<Vec<Stream>> {
-        if names.is_empty() {
+        if let Some(prefix) = prefix {
+            caller.require(Permission::ReadPrefix(prefix))?;
+            caller.require(Permission::Cursor(consumer))?;
+        } else if names.is_empty() {
             return Err(malformed("streams is empty"));
         }
         names.iter().try_for_each(|name| caller.require_cursor(consumer, name))?;

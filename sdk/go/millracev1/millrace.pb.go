@@ -1199,11 +1199,13 @@ type PullRequest struct {
 	Follow bool `protobuf:"varint,7,opt,name=follow,proto3" json:"follow,omitempty"`
 	// After this long without records, a response has only the latest version. Default: 1,000.
 	WatermarkMs *uint32 `protobuf:"varint,8,opt,name=watermark_ms,json=watermarkMs,proto3,oneof" json:"watermark_ms,omitempty"`
-	// Accepts that deleted streams under `prefix` have lost their records through this version. Otherwise a
-	// pull that `after` or its cursors start before such a record fails with `unknown_stream`.
+	// Accepts that deleted streams under `prefix`, or with the names of `streams`, have lost their records
+	// through this version. Otherwise a pull that resumes before such a record fails with `unknown_stream`.
 	SkipDeletedThrough uint64 `protobuf:"varint,9,opt,name=skip_deleted_through,json=skipDeletedThrough,proto3" json:"skip_deleted_through,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// With `prefix`: the deletion of a stream is an error only if the pull would miss its records.
+	ContinueAfterDeletions bool `protobuf:"varint,10,opt,name=continue_after_deletions,json=continueAfterDeletions,proto3" json:"continue_after_deletions,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *PullRequest) Reset() {
@@ -1299,6 +1301,13 @@ func (x *PullRequest) GetSkipDeletedThrough() uint64 {
 	return 0
 }
 
+func (x *PullRequest) GetContinueAfterDeletions() bool {
+	if x != nil {
+		return x.ContinueAfterDeletions
+	}
+	return false
+}
+
 // One version, or a part of it. The first response has no records: it gives the start and the streams.
 type PullResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1324,8 +1333,11 @@ type PullResponse struct {
 	// Kafka topics of which the pull reads partition 0 (the stream `orders`), but not all others (`orders/1`
 	// and so on). Set in the first response, and within seconds if a topic gains partitions later.
 	IncompleteTopics []string `protobuf:"bytes,10,rep,name=incomplete_topics,json=incompleteTopics,proto3" json:"incomplete_topics,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// With `continue_after_deletions`, in the last part of a version: the streams that it deletes. Those that
+	// were deleted before the call began are only missing from `added`.
+	DeletedStreams []string `protobuf:"bytes,11,rep,name=deleted_streams,json=deletedStreams,proto3" json:"deleted_streams,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PullResponse) Reset() {
@@ -1424,6 +1436,13 @@ func (x *PullResponse) GetTrimmedStreams() []string {
 func (x *PullResponse) GetIncompleteTopics() []string {
 	if x != nil {
 		return x.IncompleteTopics
+	}
+	return nil
+}
+
+func (x *PullResponse) GetDeletedStreams() []string {
+	if x != nil {
+		return x.DeletedStreams
 	}
 	return nil
 }
@@ -1534,7 +1553,9 @@ type AdvanceCursorRequest struct {
 	Consumer string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	Streams  []string               `protobuf:"bytes,2,rep,name=streams,proto3" json:"streams,omitempty"`
 	// Of a response that was not `partial`.
-	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The prefix of the consumer's pull. Then `streams` needs only those that the pull lists.
+	Prefix        *string `protobuf:"bytes,4,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1590,10 +1611,19 @@ func (x *AdvanceCursorRequest) GetVersion() uint64 {
 	return 0
 }
 
+func (x *AdvanceCursorRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
 type DeleteCursorRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Consumer      string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
-	Streams       []string               `protobuf:"bytes,2,rep,name=streams,proto3" json:"streams,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Consumer string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	Streams  []string               `protobuf:"bytes,2,rep,name=streams,proto3" json:"streams,omitempty"`
+	// Also deletes the consumer's cursors under this prefix, and its position there.
+	Prefix        *string `protobuf:"bytes,3,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1640,6 +1670,13 @@ func (x *DeleteCursorRequest) GetStreams() []string {
 		return x.Streams
 	}
 	return nil
+}
+
+func (x *DeleteCursorRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
 }
 
 type CreateStreamRequest struct {
@@ -2249,7 +2286,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xce\x02\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\x88\x03\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -2259,10 +2296,12 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\fresume_token\x18\x06 \x01(\tR\vresumeToken\x12\x16\n" +
 	"\x06follow\x18\a \x01(\bR\x06follow\x12&\n" +
 	"\fwatermark_ms\x18\b \x01(\rH\x02R\vwatermarkMs\x88\x01\x01\x120\n" +
-	"\x14skip_deleted_through\x18\t \x01(\x04R\x12skipDeletedThroughB\t\n" +
+	"\x14skip_deleted_through\x18\t \x01(\x04R\x12skipDeletedThrough\x128\n" +
+	"\x18continue_after_deletions\x18\n" +
+	" \x01(\bR\x16continueAfterDeletionsB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
-	"\r_watermark_ms\"\xf1\x02\n" +
+	"\r_watermark_ms\"\x9a\x03\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -2274,7 +2313,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x04done\x18\b \x01(\bH\x00R\x04done\x88\x01\x01\x12'\n" +
 	"\x0ftrimmed_streams\x18\t \x03(\tR\x0etrimmedStreams\x12+\n" +
 	"\x11incomplete_topics\x18\n" +
-	" \x03(\tR\x10incompleteTopicsB\a\n" +
+	" \x03(\tR\x10incompleteTopics\x12'\n" +
+	"\x0fdeleted_streams\x18\v \x03(\tR\x0edeletedStreamsB\a\n" +
 	"\x05_done\"\x87\x02\n" +
 	"\x06Record\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
@@ -2285,14 +2325,18 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fR\x05value\x12'\n" +
 	"\revent_time_us\x18\a \x01(\x03H\x00R\veventTimeUs\x88\x01\x01\x12-\n" +
 	"\aheaders\x18\b \x03(\v2\x13.millrace.v1.HeaderR\aheadersB\x10\n" +
-	"\x0e_event_time_us\"f\n" +
+	"\x0e_event_time_us\"\x8e\x01\n" +
 	"\x14AdvanceCursorRequest\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x18\n" +
 	"\astreams\x18\x02 \x03(\tR\astreams\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"K\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x1b\n" +
+	"\x06prefix\x18\x04 \x01(\tH\x00R\x06prefix\x88\x01\x01B\t\n" +
+	"\a_prefix\"s\n" +
 	"\x13DeleteCursorRequest\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x18\n" +
-	"\astreams\x18\x02 \x03(\tR\astreams\"D\n" +
+	"\astreams\x18\x02 \x03(\tR\astreams\x12\x1b\n" +
+	"\x06prefix\x18\x03 \x01(\tH\x00R\x06prefix\x88\x01\x01B\t\n" +
+	"\a_prefix\"D\n" +
 	"\x13CreateStreamRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bis_table\x18\x02 \x01(\bR\aisTable\"\xc4\x01\n" +
@@ -2463,6 +2507,8 @@ func file_millrace_v1_millrace_proto_init() {
 	file_millrace_v1_millrace_proto_msgTypes[15].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[16].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[17].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[18].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[19].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -287,11 +287,11 @@ fn with_table(test: impl AsyncFnOnce(&mut Node, Database, Table)) {
     });
 }
 
-fn call(node: &Node, route: &str, request: Value) -> Value {
+pub(super) fn call(node: &Node, route: &str, request: Value) -> Value {
     post(node, route, "", &request.to_string()).1.remove(0)
 }
 
-fn pull(node: &Node, request: Value) -> Vec<Value> {
+pub(super) fn pull(node: &Node, request: Value) -> Vec<Value> {
     post(node, "pull", "", &request.to_string()).1
 }
 
@@ -305,7 +305,7 @@ fn post(node: &Node, route: &str, headers: &str, body: &str) -> (u16, Vec<Value>
     response
 }
 
-fn values(responses: &[Value]) -> Vec<Value> {
+pub(super) fn values(responses: &[Value]) -> Vec<Value> {
     let records =
         responses.iter().flat_map(|of| of["records"].as_array().unwrap_or_else(|| panic!("{of}")));
     records.map(|record| record["value"].clone()).collect()

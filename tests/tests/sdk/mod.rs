@@ -3,6 +3,7 @@
 mod api;
 pub(crate) mod catalog;
 mod consumers;
+mod deletions;
 mod engines;
 mod examples;
 mod growth;

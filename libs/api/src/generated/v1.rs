@@ -283,6 +283,8 @@ pub struct PullRequest {
     #[prost(uint64, tag = "9")]
     #[serde(with = "crate::json")]
     pub skip_deleted_through: u64,
+    #[prost(bool, tag = "10")]
+    pub continue_after_deletions: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -311,6 +313,8 @@ pub struct PullResponse {
     pub trimmed_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "10")]
     pub incomplete_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "11")]
+    pub deleted_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -350,6 +354,9 @@ pub struct AdvanceCursorRequest {
     #[prost(uint64, tag = "3")]
     #[serde(with = "crate::json")]
     pub version: u64,
+    #[prost(string, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -359,6 +366,9 @@ pub struct DeleteCursorRequest {
     pub consumer: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

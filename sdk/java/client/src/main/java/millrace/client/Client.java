@@ -96,6 +96,18 @@ public final class Client implements AutoCloseable {
         write(MillraceGrpc.getDeleteCursorMethod(), request.build());
     }
 
+    /** Advances a pull by prefix. The streams are those that it lists beside the prefix. */
+    public void advancePrefix(String consumer, String prefix, Collection<String> streams, long version) {
+        var request = AdvanceCursorRequest.newBuilder().setConsumer(consumer).addAllStreams(streams);
+        write(MillraceGrpc.getAdvanceCursorMethod(), request.setPrefix(prefix).setVersion(version).build());
+    }
+
+    /** Removes a consumer's cursors and position under a prefix. */
+    public void deletePrefixCursors(String consumer, String prefix) {
+        var request = DeleteCursorRequest.newBuilder().setConsumer(consumer).setPrefix(prefix);
+        write(MillraceGrpc.getDeleteCursorMethod(), request.build());
+    }
+
     /** Creates the stream unless it exists. */
     public Stream createStream(String name) {
         var request = CreateStreamRequest.newBuilder().setName(name);

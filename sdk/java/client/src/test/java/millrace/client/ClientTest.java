@@ -224,6 +224,25 @@ class ClientTest {
         assertEquals(List.of(), client.listStreams("consum"));
     }
 
+    @Test
+    void aPrefixIsAdvancedAfterItsStreamsAreDeleted() {
+        client.createStream("cart.1");
+        long version = client.append(events("cart.1", "a")).getVersion();
+        var request = PullRequest.newBuilder().setPrefix("cart.").setConsumer("carts").build();
+        try (var pull = client.pull(request)) {
+            assertEquals(List.of("a"), nextValues(pull));
+        }
+        client.deleteStream("cart.1");
+        client.advancePrefix("carts", "cart.", List.of(), version);
+        try (var pull = client.pull(request)) {
+            assertEquals(0, pull.next().getAddedCount());
+        }
+        client.deletePrefixCursors("carts", "cart.");
+        var gone = assertThrows(
+                MillraceException.class, () -> client.advancePrefix("carts", "cart.", List.of(), 1));
+        assertEquals("unknown_cursor", gone.code());
+    }
+
     private static void checkScans(Transaction tx, Query.Builder query, NavigableMap<String, String> model) {
         for (boolean reverse : List.of(false, true)) {
             for (int limit : List.of(1, 7, 1200, 9000)) {

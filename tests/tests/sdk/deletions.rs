@@ -1,0 +1,177 @@
+//! Consumers whose streams are deleted: they continue if they miss nothing, and fail otherwise.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use futures_util::future::{join, try_join_all};
+use millrace_client::{Start, Stream, SubscribeOptions, Subscription, Version};
+use serde_json::json;
+use tests::eventually;
+
+use super::api::{self, call, pull};
+use super::catalog::create_many;
+use super::*;
+
+#[test]
+fn a_projection_gets_every_order_through_restarts_while_finished_ones_are_deleted() {
+    const WRITERS: usize = 16;
+    const ORDERS: usize = 12;
+    // With the idle streams, it reads in rounds.
+    for idle_count in [0, 300] {
+        with_node(async |node, db| {
+            create_many(&node.client().await, idle_count).await;
+            let (reader, applied) = (connect(node).await, Cell::new(Version::ZERO));
+            let mut projection = subscribe(&reader).await.unwrap();
+            let write = async |writer| {
+                for order in 0..ORDERS {
+                    let stream = db.stream(&format!("order-{writer}.{order}")).await?;
+                    let version = db.append(&stream, stream.name()).await?.version;
+                    eventually("the checkpoint", async || applied.get() >= version).await;
+                    db.delete(&stream).await?;
+                }
+                Result::<()>::Ok(())
+            };
+            let project = async {
+                let (mut seen, mut batch_count) = (BTreeSet::new(), 0);
+                while seen.len() < WRITERS * ORDERS {
+                    let batch = projection.next_batch().await.unwrap();
+                    assert!(batch.records.into_iter().all(|of| seen.insert(of.record.value)));
+                    projection.checkpoint(batch.version).await.unwrap();
+                    applied.set(batch.version);
+                    batch_count += 1;
+                    if batch_count % 7 == 0 {
+                        drop(projection);
+                        projection = subscribe(&reader).await.unwrap();
+                    }
+                }
+            };
+            join(try_join_all((0..WRITERS).map(write)), project).await.0.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_deleted_stream_is_read_to_its_end_or_its_loss_is_an_error() {
+    with_node(async |node, db| {
+        let [read, unread] =
+            [db.stream("order-1").await, db.stream("order-2").await].map(Result::unwrap);
+        let mut projection = subscribe(&db).await.unwrap();
+        db.append(&read, "closed").await.unwrap();
+        let closed = projection.next_batch().await.unwrap().version;
+        db.delete(&read).await.unwrap();
+        until_purged(node, &read).await;
+        projection.checkpoint(closed).await.unwrap();
+        assert_eq!(projection.next_batch().await.unwrap().deleted, [read.id()]);
+        drop(projection);
+
+        let mut projection = subscribe(&db).await.unwrap();
+        db.append(&unread, "closed").await.unwrap();
+        db.delete(&unread).await.unwrap();
+        until_purged(node, &unread).await;
+        assert_eq!(code(projection.next_batch().await), Code::Trimmed);
+        assert_eq!(code(subscribe(&db).await), Code::UnknownStream);
+
+        let other = db.stream("other").await.unwrap();
+        let options = SubscribeOptions::new().continue_after_deletions();
+        assert_eq!(code(db.subscribe_with("c", &[&other], options).await), Code::Malformed);
+    });
+}
+
+#[test]
+fn a_consumer_of_a_recreated_stream_learns_of_the_records_that_it_missed() {
+    with_node(async |node, db| {
+        let old = db.stream("s").await.unwrap();
+        let read = db.append(&old, "read").await.unwrap().version;
+        let unread = db.append(&old, "unread").await.unwrap().version;
+        db.mark_applied("behind", &[&old], read).await.unwrap();
+        db.mark_applied("current", &[&old], unread).await.unwrap();
+        db.delete(&old).await.unwrap();
+        let new = db.stream("s").await.unwrap();
+        assert_eq!(code(db.subscribe("behind", &[&new], Start::Oldest).await), Code::UnknownStream);
+        until_purged(node, &old).await;
+        let error = db.subscribe("behind", &[&new], Start::Oldest).await.unwrap_err();
+        assert!(
+            error.detail().ends_with(&format!("skip_deleted_through to {}", unread.0)),
+            "{error}"
+        );
+        let skip = SubscribeOptions::new().skip_deleted_through(unread);
+        db.subscribe_with("behind", &[&new], skip).await.unwrap();
+        for consumer in ["behind", "current", "new"] {
+            db.subscribe(consumer, &[&new], Start::Oldest).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn the_api_resumes_and_checkpoints_a_prefix_whose_streams_are_deleted() {
+    with_node(async |node, db| {
+        let request = json!({"prefix": "d.", "consumer": "c", "continue_after_deletions": true});
+        let with = |key: &str, value| {
+            let mut request = request.clone();
+            request[key] = value;
+            request
+        };
+        let advance = |version: &_| {
+            call(
+                node,
+                "advance-cursor",
+                json!({"consumer": "c", "prefix": "d.", "version": version}),
+            )
+        };
+        let [first, second] = [db.stream("d.1").await, db.stream("d.2").await].map(Result::unwrap);
+        db.append(&first, "read").await.unwrap();
+        let end = pull(node, request.clone()).pop().unwrap();
+        db.delete(&first).await.unwrap();
+        assert_eq!(advance(&end["version"]), json!({}));
+        db.append(&second, "next").await.unwrap();
+        let resumed = pull(node, with("resume_token", end["resume_token"].clone()));
+        assert_eq!(api::values(&resumed), ["next"]);
+
+        let lost = db.append(&second, "lost").await.unwrap().version;
+        db.delete(&second).await.unwrap();
+        until_purged(node, &second).await;
+        for request in [request.clone(), with("resume_token", end["resume_token"].clone())] {
+            assert_eq!(pull(node, request)[0]["error"]["code"], "unknown_stream");
+        }
+        let end = pull(node, with("skip_deleted_through", lost.0.into())).pop().unwrap();
+        assert_eq!(advance(&end["version"]), json!({}));
+        assert_eq!(pull(node, request.clone()).pop().unwrap()["done"], true);
+        assert_eq!(
+            call(node, "delete-cursor", json!({"consumer": "c", "prefix": "d."})),
+            json!({})
+        );
+        assert_eq!(advance(&end["version"])["error"]["code"], "unknown_cursor");
+    });
+}
+
+#[test]
+fn a_checkpoint_of_some_streams_does_not_hide_the_loss_of_a_new_one() {
+    with_node(async |node, db| {
+        let (known, request) =
+            (db.stream("d.1").await.unwrap(), json!({"prefix": "d.", "consumer": "c"}));
+        pull(node, request.clone());
+        let new = db.stream("d.2").await.unwrap();
+        db.append(&new, "unread").await.unwrap();
+        let version = db.append(&known, "read").await.unwrap().version;
+        db.advance_cursors("c", &[&known], version).await.unwrap();
+        db.delete(&new).await.unwrap();
+        assert_eq!(pull(node, request.clone())[0]["error"]["code"], "unknown_stream");
+        until_purged(node, &new).await;
+        assert_eq!(pull(node, request)[0]["error"]["code"], "unknown_stream");
+    });
+}
+
+async fn subscribe(db: &Database) -> Result<Subscription> {
+    let options = SubscribeOptions::new().prefix("order-").continue_after_deletions();
+    db.subscribe_with("p", &[], options).await
+}
+
+async fn until_purged(node: &Node, stream: &Stream) {
+    let client = node.client().await;
+    let is_purged = async || {
+        let state = client.describe_streams([stream.id()]).await.unwrap()[0];
+        let has_cursors = !client.handle().retention(stream.id()).await.unwrap().cursors.is_empty();
+        state.first_offset == state.next_offset && !has_cursors
+    };
+    eventually("the purge", is_purged).await;
+}
