@@ -431,6 +431,12 @@ pub(crate) fn choose_decoded(slots: [&[u8]; 2], decoded: [Decoded; 2]) -> (MetaC
     (MetaChoice::Found { meta, other }, extensions)
 }
 
+/// The length of the slot that begins with `start`, or `u64::MAX` if its head does not tell.
+pub(crate) fn slot_bytes(start: &[u8]) -> u64 {
+    let head = read::<RawMeta>(start).filter(|head| head.magic == MAGIC && head.length.get() > 0);
+    head.map_or(u64::MAX, |head| head.length.get().into())
+}
+
 const fn bare_bytes(epoch_start_count: usize, trim_count: usize, end_count: usize) -> usize {
     let lists = epoch_start_count * EPOCH_START_BYTES + trim_count * TRIM_BYTES;
     HEAD_BYTES + lists + end_count * END_BYTES

@@ -138,7 +138,7 @@ impl Log {
         self.appender.set_tip(damaged.prefix.map(|prefix| prefix.tip).unwrap_or_default());
         self.meta.witness_tip(&self.appender);
         self.meta.truncate(kept, epoch, damaged.intact_through());
-        let slots = self.meta.rewrite_after(damaged.meta_generation);
+        let slots = self.meta.rewrite_after(damaged.meta_generation, cx.knobs.journal_trims_min);
         let mut files = Vec::from(slots);
         // Without a prefix, write the witness first. Otherwise a crash could leave the old witness beside the
         // new meta, and the empty log would claim the membership of the discarded one.

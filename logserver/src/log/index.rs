@@ -520,6 +520,11 @@ impl Index {
         blocks.get(place)
     }
 
+    /// How many streams may have blocks.
+    pub(crate) fn unpacked_count(&self) -> usize {
+        self.streams.len()
+    }
+
     /// How many streams.
     #[must_use]
     pub(crate) fn stream_count(&self) -> usize {

@@ -69,6 +69,15 @@ pub(crate) struct MetaSlots {
     persisted: u64,
 }
 
+/// The room that a write may add to its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Room {
+    /// The disk is full, or may be.
+    None,
+    /// For further trims of `live_count` streams.
+    ForTrims { live_count: usize },
+}
+
 /// The write that copies a change to the second slot uses the log lane, between two flushes, up to this size.
 const COPY_IN_LOG_LANE_BYTES: u64 = 64 << 10;
 
@@ -308,10 +317,20 @@ impl MetaSlots {
         self.clean_shutdown = None;
     }
 
-    /// Encodes both slots, with generations above `generation`.
-    pub(super) fn rewrite_after(&mut self, generation: u64) -> [(File, Bytes); 2] {
+    /// Encodes both slots without room, with generations above `generation`.
+    pub(super) fn rewrite_after(
+        &mut self,
+        generation: u64,
+        journal_trims_min: u64,
+    ) -> [(File, Bytes); 2] {
         self.written = self.written.max(generation);
-        [self.next(), self.next()]
+        [(); 2].map(|()| {
+            self.journal = None;
+            let [(0, slot)] = &self.next_pages(journal_trims_min, Room::None)[..] else {
+                panic!("a new journal is written whole");
+            };
+            (File::Meta(slot_of(self.written)), slot.clone())
+        })
     }
 
     /// Handles the completion of one disk request.
@@ -364,28 +383,33 @@ impl MetaSlots {
     }
 
     /// The pages that the next generation changes in its slot, by file offset.
-    fn next_pages(&mut self, journal_trims_min: u64, state: LogState) -> Vec<(u64, Bytes)> {
+    fn next_pages(&mut self, journal_trims_min: u64, room: Room) -> Vec<(u64, Bytes)> {
         let count = self.trims.len() as u64;
         let plain_count = count.min(journal_trims_min.saturating_mul(PLAIN_TRIMS_FACTOR));
         // A journal takes more space. After a clean shutdown, a release without it can open the log.
-        let may_grow = state != LogState::Full && self.clean_shutdown.is_none();
-        if count < journal_trims_min || (count == plain_count && !may_grow) {
+        let room = if self.clean_shutdown.is_some() { Room::None } else { room };
+        if count < journal_trims_min || (count == plain_count && room == Room::None) {
             return vec![(0, self.next().1)];
         }
         let meta = self.begin_generation();
-        let wanted = || TrimJournal::capacity_for(&self.trims, plain_count as usize, &self.history);
-        let capacity = if may_grow { wanted() } else { 0 };
+        let capacity = match room {
+            Room::None => 0,
+            Room::ForTrims { live_count } => {
+                let counts = (plain_count as usize, live_count);
+                TrimJournal::capacity_for(&self.trims, counts, &self.history)
+            }
+        };
         self.journal.iter_mut().for_each(|journal| journal.push_changes(&mut self.history));
         self.journal.take_if(|journal| journal.needs_compaction(capacity));
         let new = || TrimJournal::new(&self.trims, &mut self.history, capacity);
         self.journal.get_or_insert_with(new).encode(&meta, &self.manifest, &self.history)
     }
 
-    pub(super) fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io, state: LogState) {
+    fn write(&mut self, cx: &mut Cx<'_>, io: &mut Io, room: Room) {
         if !self.is_write_due() {
             return;
         }
-        let pages = self.next_pages(cx.knobs.journal_trims_min, state);
+        let pages = self.next_pages(cx.knobs.journal_trims_min, room);
         let generation = self.written;
         self.request_count = pages.len();
         self.last_bytes = pages.iter().map(|(_, data)| data.len() as u64).sum();
@@ -462,6 +486,16 @@ fn known_gone(trim: &StreamTrim) -> StreamTrim {
 }
 
 impl Log {
+    pub(super) fn write_meta(&mut self, cx: &mut Cx<'_>) {
+        // Whether the disk has space is not known before the log is open.
+        let room = if self.is_open() && self.files.state() != LogState::Full {
+            Room::ForTrims { live_count: self.store.index().unpacked_count() }
+        } else {
+            Room::None
+        };
+        self.meta.write(cx, &mut self.io, room);
+    }
+
     /// Epochs below this one are permanently refused.
     pub(crate) const fn locked(&self) -> Epoch {
         self.meta.locked()
@@ -522,149 +556,4 @@ impl Log {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::format::history::{Series, StreamHistory};
-
-    fn trim(through: u64, first_offset: u64) -> StreamTrim {
-        StreamTrim {
-            stream: StreamId(17),
-            through: Version(through),
-            first_offset: Offset(first_offset),
-            last_gone: Version(through - 1),
-        }
-    }
-
-    fn next(meta: &mut MetaSlots) -> Meta {
-        assert!(meta.is_write_due());
-        Meta::decode(&meta.next().1).unwrap()
-    }
-
-    #[test]
-    fn changes_during_a_write_share_the_next_one() {
-        let mut meta = MetaSlots::new(NodeId(1));
-        let first = meta.lock(Epoch(1));
-        assert_eq!(next(&mut meta).generation, first);
-        let second = meta.lock(Epoch(2));
-        assert_eq!(meta.trim(trim(5, 1)), second);
-        assert!(!meta.is_write_due(), "one write is in flight");
-        meta.written(first);
-        assert!(meta.persisted() < first, "one slot is not enough");
-        let write = next(&mut meta);
-        assert_eq!((write.generation, write.trims.len()), (second, 1));
-        meta.written(second);
-        assert_eq!(meta.persisted(), first);
-        assert_eq!(meta.lock(Epoch(2)), second, "a repeat needs no write of its own");
-        let copy = next(&mut meta);
-        assert_eq!(
-            Meta { generation: second, ..copy.clone() },
-            write,
-            "the other slot has it, too"
-        );
-        meta.written(copy.generation);
-        assert_eq!(meta.persisted(), second);
-        assert!(!meta.is_write_due());
-    }
-
-    #[test]
-    fn a_trim_writes_a_few_pages_however_many_streams_are_trimmed_evicted_or_moved() {
-        for (count, has_lists) in [(2000, false), (20_000, false), (2000, true), (20_000, true)] {
-            let mut meta = MetaSlots::new(NodeId(1));
-            let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
-            (0..count).for_each(|stream| meta.set_log_start(of(stream, 5)));
-            for stream in (0..count).filter(|_| has_lists).map(StreamId) {
-                if stream.0 % 2 == 0 {
-                    let mut eviction = Eviction::empty(stream, Offset(1));
-                    eviction.last = Version(1000);
-                    eviction.end_offset = Offset(2);
-                    meta.evict(eviction);
-                } else {
-                    let history =
-                        StreamHistory { series: Series::LOG.next(), trim: of(stream.0, 5) };
-                    meta.history.streams.insert(stream, history);
-                    meta.set_log_start(of(stream.0, 1000));
-                }
-            }
-            let (mut slots, mut written_bytes) = ([Vec::new(), Vec::new()], 0);
-            for through in 6..2006 {
-                let first_offset = Offset(1 + through / 1000);
-                meta.trim(StreamTrim { first_offset, ..of(through * 7 % 500, through) });
-                for (offset, data) in meta.next_pages(1024, LogState::Open) {
-                    let slot = &mut slots[usize::from(slot_of(meta.written))];
-                    let range = offset as usize..offset as usize + data.len();
-                    assert!(slot.is_empty() || range.end <= slot.len(), "the file grows");
-                    // The first write of a slot makes room for the later ones.
-                    written_bytes += if slot.is_empty() { 0 } else { data.len() };
-                    slot.resize(slot.len().max(range.end), 0);
-                    slot[range].copy_from_slice(&data);
-                }
-                if through % 97 == 0 {
-                    let slot = &slots[usize::from(slot_of(meta.written))];
-                    let (stored, _, history) = Meta::decode_all(slot).unwrap();
-                    assert_eq!(*history.streams, *meta.history.streams);
-                    assert!(history.evictions.iter().eq(meta.history.evictions.iter()));
-                    assert!(
-                        stored.trims.into_iter().eq(meta.trims()),
-                        "generation {}",
-                        meta.written
-                    );
-                }
-            }
-            assert!(written_bytes / 2000 < 12 << 10, "{written_bytes} bytes for {count} streams");
-            let compact = meta.next_pages(1024, LogState::Full);
-            assert!(slots.iter().all(|slot| compact[0].1.len() <= slot.len()), "the file grows");
-            if has_lists {
-                continue;
-            }
-            assert!(compact[0].1.len() <= (count as usize * 32).next_multiple_of(4096) + 4096);
-            meta.mark_clean(Sequence(1));
-            assert_eq!(
-                meta.next_pages(1024, LogState::Open)[0].1[8],
-                2,
-                "release 0.3.0 reads this format"
-            );
-        }
-    }
-
-    #[test]
-    fn very_many_trims_stay_packed_on_a_full_disk_and_at_a_clean_shutdown() {
-        let mut meta = MetaSlots::new(NodeId(1));
-        let of = |stream, through| StreamTrim { stream: StreamId(stream), ..trim(through, 1) };
-        (0..20_000).for_each(|stream| meta.set_log_start(of(stream, 5)));
-        let file_bytes = meta.next_pages(16, LogState::Open)[0].1.len();
-        assert!(file_bytes < 20_000 * 10, "{file_bytes}");
-        (0..20_000).for_each(|stream| meta.set_log_start(of(stream, 9 + stream * 100)));
-        meta.mark_clean(Sequence(1));
-        let slot = meta.next_pages(16, LogState::Full).remove(0).1;
-        assert!(slot.len() <= file_bytes, "{} of {file_bytes}", slot.len());
-        let (stored, extensions) = Meta::decode_packed(&slot).unwrap();
-        assert_eq!((stored.trims.len(), stored.clean_shutdown), (0, Some(Sequence(1))));
-        assert!(MetaSlots::restore(&stored, extensions).trims().eq(meta.trims()));
-        let plain = meta.next_pages(20_000, LogState::Open).remove(0).1;
-        assert_eq!(plain[8], 2, "a higher knob allows a downgrade");
-    }
-
-    #[test]
-    fn the_further_one_of_two_trims_stays() {
-        let mut meta = MetaSlots::new(NodeId(1));
-        meta.trim(trim(9, 4));
-        let ticket = meta.trim(trim(5, 2));
-        let write = next(&mut meta);
-        assert_eq!(write.generation, ticket);
-        assert_eq!(write.trims, [trim(9, 4)]);
-        meta.written(ticket);
-        meta.trim(trim(12, 4));
-        assert_eq!(next(&mut meta).trims, [trim(12, 4)]);
-    }
-
-    #[test]
-    fn old_epoch_starts_leave_when_no_older_frame_is_left() {
-        let mut meta = MetaSlots::new(NodeId(1));
-        meta.begin_epoch(Epoch(1), Version(0), None);
-        meta.begin_epoch(Epoch(3), Version(10), Some(Epoch(1)));
-        meta.begin_epoch(Epoch(4), Version(20), Some(Epoch(3)));
-        let epochs: Vec<u64> = meta.epochs().iter().map(|start| start.epoch.0).collect();
-        assert_eq!(epochs, [3, 4]);
-        assert!(meta.is_dropped(Epoch(1), Version(1)) && !meta.is_dropped(Epoch(3), Version(20)));
-    }
-}
+mod tests;

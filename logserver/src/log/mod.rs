@@ -279,7 +279,7 @@ impl Log {
             (Purpose::Meta(generation), Ok(_)) => {
                 self.meta.handle_written(generation);
                 if !self.is_open() {
-                    self.meta.write(cx, &mut self.io, self.files.state());
+                    self.write_meta(cx);
                 }
                 self.after_sync(cx);
             }
@@ -323,7 +323,7 @@ impl Log {
             );
             self.store.remove_history_files(cx, &mut self.io, &mut self.files, &self.meta);
         }
-        self.meta.write(cx, &mut self.io, self.files.state());
+        self.write_meta(cx);
         self.witness.schedule(cx, &self.meta);
         self.stop(cx);
     }
@@ -357,7 +357,7 @@ impl Log {
         match *marked {
             None => {
                 *marked = Some(self.meta.mark_clean(self.appender.tip().sequence));
-                self.meta.write(cx, &mut self.io, self.files.state());
+                self.write_meta(cx);
             }
             // Wait for background writes too, so that nothing is written after the log reports `stopped`.
             Some(ticket) if self.meta.persisted() >= ticket && !is_writing => {

@@ -79,13 +79,15 @@ impl TrimJournal {
     }
 
     /// At least half as much again as it begins with, up to a limit. `plain_count` trims may be written
-    /// unpacked. It grows in steps of an eighth at least.
+    /// unpacked, and those of `live_count` streams may change, and then pack worse. It grows in steps of an
+    /// eighth at least.
     pub(crate) fn capacity_for(
         trims: &TrimMap,
-        plain_count: usize,
+        (plain_count, live_count): (usize, usize),
         history: &HistoryList,
     ) -> usize {
-        let needed = trims.0.encoded_bytes().max(plain_count * TRIM_BYTES)
+        let packed_bytes = trims.0.encoded_bytes() + live_count.min(trims.len()) * TRIM_BYTES;
+        let needed = packed_bytes.max(plain_count * TRIM_BYTES)
             + history.streams.len() * HISTORY_BYTES
             + history.evictions.0.len() * EVICTION_BYTES;
         let wanted = needed + (needed / 2).min(SPARE_BYTES_MAX);
@@ -112,10 +114,12 @@ impl TrimJournal {
         }
     }
 
-    /// Whether a new journal, which would have `capacity`, should replace it.
+    /// Whether a new journal, which would have `capacity`, should replace it. With 0, no slot may get room.
     pub(crate) const fn needs_compaction(&self, capacity: usize) -> bool {
         let has_changes = self.entries.len() > self.initial_bytes;
+        let lacks_room = self.stored[0] == 0 || self.stored[1] == 0;
         self.entries.len() > self.capacity
+            || (capacity == 0 && lacks_room && self.capacity > self.entries.len())
             || (has_changes && self.capacity < capacity)
             || self.written_bytes > WRITTEN_FACTOR * self.capacity
     }

@@ -35,7 +35,7 @@ use self::doubt::InDoubt;
 use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
 use crate::format::Flaw;
-use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose_decoded};
+use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose_decoded, slot_bytes};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
 use crate::format::witness::Witness;
@@ -47,7 +47,10 @@ use crate::log::segments::Seal;
 pub(super) enum OpenOp {
     List,
     CreateMeta,
-    ReadMeta(u8),
+    ReadMeta {
+        slot: u8,
+        bytes: u64,
+    },
     ReadWitness {
         page: u64,
     },
@@ -269,6 +272,16 @@ impl Opening {
         log.io.request(cx, Lane::Background, Purpose::Open(op), request);
     }
 
+    fn read_meta(&mut self, cx: &mut Cx<'_>, log: &mut Log, slot: u8, bytes: u64) {
+        let (file, bytes) = (File::Meta(slot), padded(bytes));
+        self.ask(
+            cx,
+            log,
+            OpenOp::ReadMeta { slot, bytes },
+            DiskOp::Read { file, offset: 0, bytes },
+        );
+    }
+
     fn read_page(
         &mut self,
         cx: &mut Cx<'_>,
@@ -317,9 +330,15 @@ impl Opening {
             (op @ OpenOp::Barrier, Err(error)) => {
                 Err(Damage { reason: "fsync_failed", detail: format!("{op:?}: {error}") })
             }
-            (OpenOp::ReadMeta(slot), result) => {
+            (OpenOp::ReadMeta { slot, bytes }, result) => {
                 // An unreadable slot must count as damaged, not as never written.
-                let found = result.map_or(Bytes::from_static(b"unreadable"), data);
+                let found = result.map(data).ok();
+                let needed =
+                    found.as_deref().map_or(0, slot_bytes).min(self.files[&File::Meta(slot)]);
+                let found = found.unwrap_or(Bytes::from_static(b"unreadable"));
+                if needed > bytes {
+                    self.read_meta(cx, log, slot, needed);
+                }
                 self.meta_slots[usize::from(slot)] = found;
                 self.after_meta_files(cx, log)
             }
@@ -349,9 +368,8 @@ impl Opening {
         for (file, bytes) in files {
             match *file {
                 File::Meta(slot) if slot < 2 => {
-                    let op =
-                        DiskOp::Read { file: *file, offset: 0, bytes: padded((*bytes).max(1)) };
-                    self.ask(cx, log, OpenOp::ReadMeta(slot), op);
+                    // Most of a long file may be room for its journal.
+                    self.read_meta(cx, log, slot, (*bytes).clamp(1, cx.knobs.read_bytes));
                 }
                 File::WITNESS => {
                     for page in 0..2 {
@@ -477,7 +495,6 @@ impl Opening {
         log.meta.mark_unclean();
         let ticket = log.meta.touch(true);
         self.ticket = Some(ticket);
-        // Whether the disk has space is not known yet.
-        log.meta.write(cx, &mut log.io, common::message::LogState::Full);
+        log.write_meta(cx);
     }
 }

@@ -83,6 +83,15 @@ impl Store {
         self.history.index.stream(stream).filter(|_| self.index.trimmed_through(stream) != RELEASED)
     }
 
+    /// The streams that may have live blocks in the log or in history files, ascending.
+    pub(crate) fn live_streams(&self) -> Vec<StreamId> {
+        let parts = [&self.index, &self.history.index].map(Index::unpacked_streams);
+        let mut streams = Vec::from_iter(parts.into_iter().flatten().map(|(stream, _)| stream));
+        streams.sort();
+        streams.dedup();
+        streams
+    }
+
     /// No history file has a later version.
     pub(crate) const fn newest_history(&self) -> Version {
         self.history.newest

@@ -5,9 +5,9 @@
 //!
 //! queued --reread--> intact: the read error was transient                          --> forgotten
 //!    ^        `----> corrupt --body in the tail-------------------------.
-//!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread -->
-//! repaired    |                  `--no replica has it--> the archive, compared----^    `--- after
-//! `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
+//!    |                  `--FetchBlock--> replica 1, 2 .. --FetchedBlock, compared--> write, reread --> repaired
+//!    |                  `--no replica has it--> the archive, compared----^
+//!    `--- after `mend_retry_ms`, if no replica has the block or it cannot be written safely yet
 //! ```
 //!
 //! # Invariants

@@ -269,7 +269,7 @@ impl Moves {
         }
         let current = plan.map(|plan| (plan, plan.placement(), plan.seats.slot_of(cx.me.node)));
         let (mut outgoing, mut received_bytes) = (BTreeMap::new(), log.inbound_buffer_bytes());
-        for (stream, _) in log.index().streams() {
+        for stream in log.store().live_streams() {
             let bytes = log.store().stream_file_bytes(stream);
             match &current {
                 _ if bytes == 0 => {}
