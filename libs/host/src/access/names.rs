@@ -18,7 +18,9 @@ use crate::worker::Worker;
 /// What is known of the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    pub(super) streams: BTreeMap<StreamId, (String, Kind)>,
+    streams: BTreeMap<StreamId, (String, Kind)>,
+    /// Those from before the last eviction. A pull that is in flight still needs its names.
+    older: BTreeMap<StreamId, (String, Kind)>,
     /// At most the catalog's next id.
     pub(super) next_id: StreamId,
 }
@@ -45,12 +47,18 @@ impl Names {
         self.next_id = self.next_id.max(newer.next_id);
     }
 
+    pub(crate) fn get(&self, stream: StreamId) -> Option<&(String, Kind)> {
+        self.streams.get(&stream).or_else(|| self.older.get(&stream))
+    }
+
+    /// Of the names that were read since the last eviction.
     pub(crate) fn len(&self) -> usize {
         self.streams.len()
     }
 
+    /// Forgets the names that were read before the last eviction.
     pub(crate) fn evict(&mut self) {
-        self.streams.clear();
+        self.older = std::mem::take(&mut self.streams);
     }
 
     #[cfg(test)]
@@ -77,7 +85,7 @@ impl Names {
                 wanted.insert(owner);
             }
         }
-        Self { streams, next_id: catalog.next_id() }
+        Self { streams, older: BTreeMap::new(), next_id: catalog.next_id() }
     }
 }
 

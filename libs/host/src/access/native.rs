@@ -241,7 +241,7 @@ impl<'a> Judge<'a> {
 
     /// Whether `main` stands for a prefix of the stream's name. Provisionally true while a name is missing.
     fn is_under(&mut self, stream: StreamId, main: StreamId) -> bool {
-        let name = |id| self.names.streams.get(&id).map(|(name, _)| name);
+        let name = |id| self.names.get(id).map(|(name, _)| name);
         match (name(stream), name(main)) {
             (Some(name), Some(main)) => {
                 main.strip_prefix(PREFIX_STREAMS).is_some_and(|of| name.starts_with(of))
@@ -297,7 +297,7 @@ impl<'a> Judge<'a> {
             });
         }
         let (names, created) = (self.names, self.created.get(&stream).cloned());
-        let Some((name, kind)) = created.as_ref().or_else(|| names.streams.get(&stream)) else {
+        let Some((name, kind)) = created.as_ref().or_else(|| names.get(stream)) else {
             return self.miss(stream);
         };
         if let Some(prefix) = name.strip_prefix(PREFIX_STREAMS)

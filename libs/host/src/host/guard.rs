@@ -30,7 +30,7 @@ const HELD_BYTES_OF_CONNECTION_MAX: usize = 32 << 20;
 /// What a held message, and each stream that it names, counts for beside keys and records.
 const MESSAGE_BYTES: usize = 1024;
 const STREAM_BYTES: usize = 32;
-/// With more cached names, all are read again as they are needed. Each takes about 100 bytes.
+/// A cached name is evicted after this many later ones, or up to twice as many. Each takes about 100 bytes.
 const NAMES_MAX: usize = 1 << 18;
 const RETRY_AFTER_MS: u32 = 100;
 
@@ -268,4 +268,7 @@ fn too_many_names_are_evicted_once_no_message_relies_on_them() {
     guard.held.clear();
     guard.evict_names();
     assert_eq!(guard.names.len(), 0);
+    assert!(guard.names.get(StreamId(7)).is_some(), "it outlasts one eviction");
+    guard.names.evict();
+    assert!(guard.names.get(StreamId(7)).is_none());
 }
