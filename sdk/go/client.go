@@ -77,15 +77,17 @@ func (c *Client) AdvanceCursor(ctx context.Context, consumer string, streams []s
 }
 
 // AdvancePrefix is AdvanceCursor for a pull by prefix. The streams are those that it lists beside the prefix.
-func (c *Client) AdvancePrefix(ctx context.Context, consumer, prefix string, streams []string, version uint64) error {
+func (c *Client) AdvancePrefix(
+	ctx context.Context, consumer, prefix string, streams []string, version uint64,
+) error {
 	request := &pb.AdvanceCursorRequest{Consumer: consumer, Prefix: &prefix, Streams: streams, Version: version}
 	_, err := call(ctx, c, stub.AdvanceCursor, request, idempotent)
 	return err
 }
 
-// DeletePrefixCursors removes a consumer's cursors and position under a prefix, like DeleteCursor.
-func (c *Client) DeletePrefixCursors(ctx context.Context, consumer, prefix string) error {
-	request := &pb.DeleteCursorRequest{Consumer: consumer, Prefix: &prefix}
+// DeletePrefixCursors is DeleteCursor, and also removes the consumer's cursors and position under a prefix.
+func (c *Client) DeletePrefixCursors(ctx context.Context, consumer, prefix string, streams []string) error {
+	request := &pb.DeleteCursorRequest{Consumer: consumer, Prefix: &prefix, Streams: streams}
 	_, err := call(ctx, c, stub.DeleteCursor, request, atMostOnce)
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"iter"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,7 +21,7 @@ const defaultWatermark = time.Second
 // TrimmedStreams and IncompleteTopics name the streams and topics that the pull does not read in full.
 func (c *Client) Pull(ctx context.Context, request *pb.PullRequest) iter.Seq2[*pb.PullResponse, error] {
 	return func(yield func(*pb.PullResponse, error) bool) {
-		p := pull{client: c, request: proto.CloneOf(request), announced: map[uint64]bool{}, yield: yield}
+		p := pull{client: c, request: proto.CloneOf(request), announced: map[string]uint64{}, yield: yield}
 		for p.retry = c.newRetries(); ; {
 			index, node := c.node()
 			failure := p.attempt(ctx, node)
@@ -41,8 +42,8 @@ type pull struct {
 	client *Client
 	// It has the token of the last response that was yielded.
 	request *pb.PullRequest
-	// The ids of the streams so far.
-	announced map[uint64]bool
+	// The ids of its streams, by name.
+	announced map[string]uint64
 	// The incomplete topics so far.
 	topics  []string
 	started bool
@@ -79,9 +80,13 @@ func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
 			return failure
 		}
 		p.started, p.request.ResumeToken = true, whole.ResumeToken
+		if isRepeat && p.request.ContinueAfterDeletions {
+			whole.DeletedStreams = p.missingFrom(whole.Added)
+		}
 		p.dropAnnounced(whole)
 		// A resumed call begins with its start and its streams again, which is no progress.
-		if !isRepeat || len(whole.Added)+len(whole.Records)+len(whole.IncompleteTopics) > 0 {
+		news := len(whole.Added) + len(whole.DeletedStreams) + len(whole.IncompleteTopics)
+		if !isRepeat || news+len(whole.Records) > 0 {
 			if !p.yield(whole, nil) {
 				return nil
 			}
@@ -117,12 +122,26 @@ func (p *pull) receiveVersion(stream responses, timer *time.Timer) (*pb.PullResp
 	}
 }
 
+// missingFrom returns the names of the announced streams that were deleted between two calls.
+func (p *pull) missingFrom(streams []*pb.Stream) []string {
+	missing := maps.Clone(p.announced)
+	for _, stream := range streams {
+		if missing[stream.Name] == stream.Id {
+			delete(missing, stream.Name)
+		}
+	}
+	return slices.Sorted(maps.Keys(missing))
+}
+
 func (p *pull) dropAnnounced(response *pb.PullResponse) {
+	for _, name := range response.DeletedStreams {
+		delete(p.announced, name)
+	}
 	response.Added = slices.DeleteFunc(response.Added, func(s *pb.Stream) bool {
-		return p.announced[s.Id]
+		return p.announced[s.Name] == s.Id
 	})
 	for _, stream := range response.Added {
-		p.announced[stream.Id] = true
+		p.announced[stream.Name] = stream.Id
 	}
 	response.IncompleteTopics = slices.DeleteFunc(response.IncompleteTopics, func(topic string) bool {
 		return slices.Contains(p.topics, topic)

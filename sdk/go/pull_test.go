@@ -170,15 +170,18 @@ func TestPullByPrefixContinuesAfterADeletionAndARestart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	must(client.CreateStream(ctx, "gone"))
+	must(client.CreateStream(ctx, "later"))
+	var deleted []string
 	request := &pb.PullRequest{Prefix: new(""), Consumer: "c", Follow: true, ContinueAfterDeletions: true}
 	remove := sync.OnceFunc(func() { succeeds(t, client.DeleteStream(ctx, "gone")) })
 	for response, err := range client.Pull(ctx, request) {
 		succeeds(t, err)
 		remove()
-		if len(response.DeletedStreams) > 0 {
-			equal(t, response.DeletedStreams[0], "gone")
+		deleted = append(deleted, response.DeletedStreams...)
+		if slices.Contains(response.DeletedStreams, "gone") {
 			n.kill()
 			n.start()
+			succeeds(t, client.DeleteStream(ctx, "later"))
 			must(client.Append(ctx, appendOf("next")))
 		}
 		if len(response.Records) > 0 {
@@ -186,7 +189,8 @@ func TestPullByPrefixContinuesAfterADeletionAndARestart(t *testing.T) {
 			break
 		}
 	}
-	succeeds(t, client.DeletePrefixCursors(ctx, "c", ""))
+	equal(t, slices.Equal(deleted, []string{"gone", "later"}), true)
+	succeeds(t, client.DeletePrefixCursors(ctx, "c", "", nil))
 	fails(t, client.AdvancePrefix(ctx, "c", "", nil, 1), "unknown_cursor")
 }
 

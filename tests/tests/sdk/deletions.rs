@@ -1,10 +1,9 @@
 //! Consumers whose streams are deleted: they continue if they miss nothing, and fail otherwise.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use futures_util::future::{join, try_join_all};
-use millrace_client::{Start, Stream, SubscribeOptions, Subscription, Version};
+use millrace_client::{Start, Stream, SubscribeOptions, Subscription};
 use serde_json::json;
 use tests::eventually;
 
@@ -20,13 +19,13 @@ fn a_projection_gets_every_order_through_restarts_while_finished_ones_are_delete
     for idle_count in [0, 300] {
         with_node(async |node, db| {
             create_many(&node.client().await, idle_count).await;
-            let (reader, applied) = (connect(node).await, Cell::new(Version::ZERO));
+            let reader = connect(node).await;
             let mut projection = subscribe(&reader).await.unwrap();
             let write = async |writer| {
                 for order in 0..ORDERS {
                     let stream = db.stream(&format!("order-{writer}.{order}")).await?;
                     let version = db.append(&stream, stream.name()).await?.version;
-                    eventually("the checkpoint", async || applied.get() >= version).await;
+                    db.wait_applied("p", &[&stream], version).await?;
                     db.delete(&stream).await?;
                 }
                 Result::<()>::Ok(())
@@ -37,7 +36,6 @@ fn a_projection_gets_every_order_through_restarts_while_finished_ones_are_delete
                     let batch = projection.next_batch().await.unwrap();
                     assert!(batch.records.into_iter().all(|of| seen.insert(of.record.value)));
                     projection.checkpoint(batch.version).await.unwrap();
-                    applied.set(batch.version);
                     batch_count += 1;
                     if batch_count % 7 == 0 {
                         drop(projection);
@@ -78,6 +76,28 @@ fn a_deleted_stream_is_read_to_its_end_or_its_loss_is_an_error() {
 }
 
 #[test]
+fn a_stream_that_is_deleted_between_its_delivery_and_its_checkpoint_counts_as_read() {
+    with_node(async |node, db| {
+        let mut projection = subscribe(&db).await.unwrap();
+        db.append(&db.stream("order-1").await.unwrap(), "paid").await.unwrap();
+        until_records(&mut projection).await;
+        projection.checkpoint(projection.position()).await.unwrap();
+        drop(projection);
+        // Its cursor begins before the checkpoint, and so does not inherit that.
+        let new = db.stream("order-2").await.unwrap();
+        db.append(&new, "closed").await.unwrap();
+        let mut projection = subscribe(&db).await.unwrap();
+        until_records(&mut projection).await;
+        db.delete(&new).await.unwrap();
+        projection.checkpoint(projection.position()).await.unwrap();
+        drop(projection);
+        drop(subscribe(&db).await.unwrap());
+        until_purged(node, &new).await;
+        drop(subscribe(&db).await.unwrap());
+    });
+}
+
+#[test]
 fn a_consumer_of_a_recreated_stream_learns_of_the_records_that_it_missed() {
     with_node(async |node, db| {
         let old = db.stream("s").await.unwrap();
@@ -99,6 +119,12 @@ fn a_consumer_of_a_recreated_stream_learns_of_the_records_that_it_missed() {
         for consumer in ["behind", "current", "new"] {
             db.subscribe(consumer, &[&new], Start::Oldest).await.unwrap();
         }
+        let skip = SubscribeOptions::new().start(Start::After(read)).skip_deleted_through(unread);
+        db.subscribe_with("stored", &[&new], skip).await.unwrap();
+
+        db.delete(&new).await.unwrap();
+        until_purged(node, &new).await;
+        db.subscribe("behind", &[&db.stream("s").await.unwrap()], Start::Oldest).await.unwrap();
     });
 }
 
@@ -164,6 +190,10 @@ fn a_checkpoint_of_some_streams_does_not_hide_the_loss_of_a_new_one() {
 async fn subscribe(db: &Database) -> Result<Subscription> {
     let options = SubscribeOptions::new().prefix("order-").continue_after_deletions();
     db.subscribe_with("p", &[], options).await
+}
+
+async fn until_records(subscription: &mut Subscription) {
+    while subscription.next_batch().await.unwrap().records.is_empty() {}
 }
 
 async fn until_purged(node: &Node, stream: &Stream) {

@@ -26,28 +26,32 @@ pub(super) async fn record(
         let cursors =
             || deleted.iter().flat_map(|id| ledger.consumers_of(*id).map(|name| (*id, name)));
         let names = BTreeSet::from_iter(cursors().map(|(_, name)| &**name));
-        let of_subscriptions =
-            cursors().filter(|(id, name)| ledger.tags(*id, name).subscription.is_some());
-        (
-            ledger.positions(names, &deleted),
-            BTreeSet::from_iter(of_subscriptions.map(|(id, name)| (id, name.clone()))),
-        )
+        let subscriptions = cursors().filter_map(|(id, name)| {
+            Some(((id, name.clone()), ledger.tags(id, name).subscription?))
+        });
+        (ledger.positions(names, &deleted), BTreeMap::from_iter(subscriptions))
     };
-    let (_, (ledger, of_subscriptions)) = client.handle().ledger(select).await?;
+    let (_, (ledger, subscriptions)) = client.handle().ledger(select).await?;
     let catalog = last_cursors_catalog(client.handle(), &ledger).await?;
     let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
     let live = live.flat_map(|(_, retention)| &retention.cursors);
     let mut positions =
         BTreeSet::from_iter(live.map(|(name, cursor)| (name.as_str(), cursor.through)));
     let remaining = catalog.remaining_cursors(&ledger);
+    let mut recorded = BTreeSet::from_iter(remaining.iter().map(|(name, _)| *name));
+    recorded.retain(|name| catalog.recorded_cursors(name).next().is_some());
     for cursors in remaining.chunks(described_max) {
         let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
         let states = client.describe_streams(Vec::from_iter(streams)).await?;
         let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
         let needed = cursors.iter().filter(|(name, cursor)| {
-            let is_new = cursor.checkpoint > Version::ZERO
-                && !of_subscriptions.contains(&(cursor.stream, (*name).into()))
-                && positions.insert((name, cursor.checkpoint));
+            let is_new = match subscriptions.get(&(cursor.stream, (*name).into())) {
+                // It supersedes the record of an earlier stream with this name, whose loss was accepted.
+                Some(id) => !id.has_prefix && recorded.contains(name),
+                None => {
+                    cursor.checkpoint > Version::ZERO && positions.insert((name, cursor.checkpoint))
+                }
+            };
             is_new || cursor.checkpoint < ends[&cursor.stream]
         });
         let create =

@@ -37,6 +37,8 @@ pub(super) struct Cursors {
     subscription: Option<SubscriptionId>,
     /// The cursors that checkpoints must write, each until one has reached its version.
     due: Arc<Mutex<BTreeMap<StreamId, Version>>>,
+    /// Deleted streams whose cursors no checkpoint can move, and which may lag.
+    deleted: Arc<Mutex<BTreeSet<StreamId>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
 }
@@ -59,6 +61,7 @@ impl Cursors {
             streams: Arc::new(Mutex::new(streams.collect())),
             subscription: None,
             due: Arc::default(),
+            deleted: Arc::default(),
             writes: None,
         }
     }
@@ -189,7 +192,7 @@ impl Cursors {
         let is_written = |stream: &StreamId| changed.positions.starts.contains_key(stream);
         lock(&self.due)
             .retain(|stream, last| *last > through || !is_written(stream) || is_separate(stream));
-        Ok(())
+        self.drop_deleted(through).await
     }
 
     pub(super) async fn remove(&self) -> Result<()> {
@@ -216,6 +219,23 @@ impl Cursors {
 
     pub(super) fn unknown(&self, stream: StreamId) -> Error {
         Error::new(Code::UnknownCursor, format!("{stream} has no consumer named {:?}", self.name))
+    }
+
+    /// Drops the cursors on the deleted streams that end through `through`, so that a restart does not take
+    /// their records for unread. Without a main cursor, one of them may be the consumer's only position.
+    async fn drop_deleted(&self, through: Version) -> Result<()> {
+        let deleted = Vec::from_iter(lock(&self.deleted).iter().copied());
+        if deleted.is_empty() {
+            return Ok(());
+        }
+        let states = self.db.describe_all(&deleted, through).await?;
+        let read = states.iter().filter(|of| of.last_version <= through).map(|of| of.stream);
+        let read = BTreeSet::from_iter(read);
+        if self.prefix_stream().is_some() {
+            Self::new(&self.db, &self.name, read.iter().copied())?.remove().await?;
+        }
+        lock(&self.deleted).retain(|stream| !read.contains(stream));
+        Ok(())
     }
 
     async fn begin(
@@ -297,10 +317,11 @@ impl Cursors {
         }
     }
 
-    /// For a deleted stream. The purge drops its cursor, which inherits its position until then.
+    /// For a deleted stream, whose cursor the purge will drop.
     fn forget(&self, stream: StreamId) {
         lock(&self.streams).remove(&stream);
-        lock(&self.due).remove(&stream);
+        let was_due = lock(&self.due).remove(&stream).is_some();
+        lock(&self.deleted).extend(was_due.then_some(stream));
         self.writes.iter().for_each(|own| own.remove(stream));
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::LIFE_VERSIONS_MAX;
 use common::catalog::Entry;
 use common::internal::Selector;
 
@@ -18,7 +19,6 @@ pub(super) async fn check_deleted(
     (start, progress): (Start, &Progress),
     skip_through: Version,
 ) -> Result<()> {
-    // A stream with records after a version was deleted after it.
     let after = match start {
         Start::After(version) => lowest_applied([version]),
         _ => {
@@ -27,7 +27,9 @@ pub(super) async fn check_deleted(
         }
     };
     let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
-    let deleted = db.deleted_after(prefix, after.max(skip_through)).await?.into_iter();
+    // A stream with records after a version was deleted after it, or so shortly before that a write raced it.
+    let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
+    let deleted = db.deleted_after(prefix, after).await?.into_iter();
     let deleted = BTreeMap::from_iter(deleted.map(|(name, id)| (id, name)));
     if deleted.is_empty() {
         return Ok(());
@@ -75,6 +77,10 @@ pub(super) async fn check_replaced(
         former.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))),
     );
     own.retain(|cursor| names.contains_key(&cursor.stream));
+    // To read a later stream of a name, it has accepted the losses in the earlier ones.
+    let ascending = BTreeSet::from_iter(own.iter().map(|cursor| cursor.stream));
+    let newest = BTreeMap::from_iter(ascending.into_iter().map(|id| (&names[&id], id)));
+    own.retain(|cursor| newest[&names[&cursor.stream]] == cursor.stream);
     let applied = own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)).collect();
     check_read(db, &applied, &names, (skip_through, db.latest_version().await?)).await
 }

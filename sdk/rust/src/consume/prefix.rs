@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
-use common::catalog::{API_OUTCOMES, Entry, Kind, LastCursor, PREFIX_STREAMS};
+use common::catalog::{API_OUTCOMES, Entry, Kind, LastCursor, NAME_BYTES_MAX, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
@@ -126,6 +126,19 @@ pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -
         }
     }
     Ok(())
+}
+
+/// Whether the consumer has a position under a prefix of the live stream's name.
+pub(super) async fn covers(cursors: &Cursors, stream: StreamId) -> Result<bool> {
+    let catalog = cursors.db.look_up(vec![Selector::Id(stream)]).await?;
+    let Some(name) = catalog.name(stream) else { return Ok(false) };
+    let full = format!("{PREFIX_STREAMS}{name}");
+    let lengths = PREFIX_STREAMS.len()..=full.len().min(NAME_BYTES_MAX);
+    let names = Vec::from_iter(lengths.filter_map(|length| full.get(..length)));
+    let selectors = names.iter().map(|name| Selector::Name((*name).to_owned())).collect();
+    let catalog = cursors.db.look_up(selectors).await?;
+    let mains = Vec::from_iter(names.into_iter().filter_map(|name| catalog.find(name)));
+    Ok(cursors.stored_of(&mains).await?.values().any(|main| main.position.is_some()))
 }
 
 /// The name of the stream that `entry` adds to a subscription by `prefix`, if any.

@@ -152,8 +152,8 @@ impl Database {
         let cursors =
             if earlier == EarlierCursors::Advance { cursors.exclusive() } else { cursors };
         cursors.check_count(0)?;
-        if let Start::After(version) = start {
-            cursors.check_not_replaced(version).await?;
+        if given > Version::ZERO {
+            cursors.check_not_replaced(given.max(skip_deleted_through)).await?;
         } else if start == Start::Oldest && consumer.is_some() && !listed.is_empty() {
             check_replaced(&cursors, &listed, skip_deleted_through).await?;
         }

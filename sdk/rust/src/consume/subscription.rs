@@ -120,7 +120,10 @@ impl Database {
     /// A cursor below `version` does not lag if its stream has no record in between.
     async fn lags(&self, cursors: &Cursors, version: Version) -> Result<bool> {
         for (stream, stored) in cursors.stored().await? {
-            let through = stored.position.ok_or_else(|| cursors.unknown(stream))?;
+            let Some(through) = stored.position else {
+                let will_read = super::prefix::covers(cursors, stream).await?;
+                return if will_read { Ok(true) } else { Err(cursors.unknown(stream).into()) };
+            };
             if stored.snapshot.is_some() {
                 return Ok(true);
             }

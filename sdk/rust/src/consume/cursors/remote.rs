@@ -1,6 +1,6 @@
 //! Moves the cursors of a subscription that runs in another process, and is known only from the ledger.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{Error, PullFrom};
@@ -20,7 +20,7 @@ impl Cursors {
         let Some(id) = self.complete_subscription(first, through).await? else {
             return self.advance(through).await;
         };
-        self.advance_as(id, None, through).await
+        self.advance_as(id, through).await
     }
 
     /// Advances these cursors, and all of the consumer's under `prefix`.
@@ -47,8 +47,8 @@ impl Cursors {
         let others = others.await?;
         let catalog =
             all.db.look_up(others.iter().copied().map(Selector::Deleted).collect()).await?;
-        let deleted = others.into_iter().filter(|id| catalog.is_deleted(*id)).collect();
-        all.advance_as(id, Some(deleted), through).await
+        lock(&all.deleted).extend(others.into_iter().filter(|id| catalog.is_deleted(*id)));
+        all.advance_as(id, through).await
     }
 
     /// Removes these cursors, and all of the consumer's under `prefix`.
@@ -109,16 +109,11 @@ impl Cursors {
         Ok(id)
     }
 
-    /// A checkpoint by prefix comes with the subscription's deleted streams, which do not count. It also takes
-    /// back the cursors that were moved on their own.
-    async fn advance_as(
-        self,
-        id: SubscriptionId,
-        deleted: Option<BTreeSet<StreamId>>,
-        through: Version,
-    ) -> Result<()> {
+    /// A checkpoint by prefix also takes back the cursors that were moved on their own.
+    async fn advance_as(self, id: SubscriptionId, through: Version) -> Result<()> {
         let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
-        let (is_by_prefix, deleted) = (deleted.is_some(), deleted.unwrap_or_default());
+        let (is_by_prefix, deleted) =
+            (self.on_deletion == OnDeletion::Continue, lock(&self.deleted).clone());
         let found = self.read_own(move |ledger| {
             let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
             for (stream, tags) in ledger.streams_of(&name) {
@@ -149,9 +144,10 @@ impl Cursors {
             return self.advance(through).await;
         }
         let whole = self.of(Some(id));
+        lock(&whole.due).extend(separate.into_iter().map(|id| (id, through)));
         if whole.is_sparse() {
             let behind = whole.with_records(&inheriting, through).await?;
-            lock(&whole.due).extend(separate.into_iter().chain(behind).map(|id| (id, through)));
+            lock(&whole.due).extend(behind.into_iter().map(|id| (id, through)));
         }
         whole.advance(through).await
     }

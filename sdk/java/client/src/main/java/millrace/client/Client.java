@@ -102,10 +102,10 @@ public final class Client implements AutoCloseable {
         write(MillraceGrpc.getAdvanceCursorMethod(), request.setPrefix(prefix).setVersion(version).build());
     }
 
-    /** Removes a consumer's cursors and position under a prefix. */
-    public void deletePrefixCursors(String consumer, String prefix) {
-        var request = DeleteCursorRequest.newBuilder().setConsumer(consumer).setPrefix(prefix);
-        write(MillraceGrpc.getDeleteCursorMethod(), request.build());
+    /** Like {@link #deleteCursor}, and also removes the consumer's cursors and position under a prefix. */
+    public void deletePrefixCursors(String consumer, String prefix, Collection<String> streams) {
+        var request = DeleteCursorRequest.newBuilder().setConsumer(consumer).addAllStreams(streams);
+        write(MillraceGrpc.getDeleteCursorMethod(), request.setPrefix(prefix).build());
     }
 
     /** Creates the stream unless it exists. */

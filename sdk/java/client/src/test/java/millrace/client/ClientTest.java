@@ -237,7 +237,7 @@ class ClientTest {
         try (var pull = client.pull(request)) {
             assertEquals(0, pull.next().getAddedCount());
         }
-        client.deletePrefixCursors("carts", "cart.");
+        client.deletePrefixCursors("carts", "cart.", List.of());
         var gone = assertThrows(
                 MillraceException.class, () -> client.advancePrefix("carts", "cart.", List.of(), 1));
         assertEquals("unknown_cursor", gone.code());
