@@ -210,7 +210,11 @@ fn rolling_upgrade(replicas: u64) {
         Load::start(nodes, format!("load-{number}"), writer, reader)
     };
     let loads: Vec<Load> = clients.into_iter().enumerate().map(start).collect();
-    let projection = Projection::start(nodes, "load-");
+    // From 256 streams on, it pulls and checkpoints only those with records. Nodes before 0.3.0 refuse that.
+    let release =
+        String::from_utf8(Command::new(&old).arg("--version").output().unwrap().stdout).unwrap();
+    let idle_count = if release.contains(" 0.1.") || release.contains(" 0.2.") { 100 } else { 260 };
+    let projection = Projection::start(nodes, "load-", idle_count);
 
     let mut restart = |id, stop, server: &Path| {
         nodes.stop(&[id], stop);

@@ -11,8 +11,6 @@ use millrace_client::{Config, Database, Result, StreamId, SubscribeOptions, Vers
 use crate::durability::deployment::Deployment;
 
 pub(crate) const CONSUMER: &str = "projection";
-/// So many that it pulls and checkpoints only the streams with records.
-const IDLE_STREAMS: usize = 260;
 const BATCHES_PER_LIFE: usize = 200;
 
 pub(crate) struct Projection {
@@ -29,12 +27,12 @@ struct Applied {
 }
 
 impl Projection {
-    pub(crate) fn start(nodes: &Deployment, prefix: &'static str) -> Self {
+    pub(crate) fn start(nodes: &Deployment, prefix: &'static str, idle_count: usize) -> Self {
         let (config, end) = (Config::local(nodes.home()), Arc::new(AtomicU64::new(u64::MAX)));
         let last = Arc::clone(&end);
         let run = async move {
             let (db, mut applied) = (Database::connect(config).await.unwrap(), Applied::default());
-            for number in 0..IDLE_STREAMS {
+            for number in 0..idle_count {
                 while db.stream(&format!("{prefix}idle-{number}")).await.is_err() {}
             }
             while applied.checkpoint.0 < last.load(Ordering::Relaxed) {
