@@ -77,4 +77,5 @@ pub mod internal {
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
     pub use crate::message::copy::TrimStamp;
     pub use crate::message::ledger::{ConsumerCursors, LEDGER_STREAMS_MAX, LedgerScope};
+    pub use crate::util::varint::put_varint;
 }

@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::AUDIT;
+use common::internal::put_varint;
 use common::message::{CommitKind, CommitOutcome, LogState, PushBlock};
 use common::packed::raw_bytes;
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
@@ -139,23 +140,15 @@ fn verdict(failed: Option<&CommitOutcome>) -> u8 {
 }
 
 fn put_ranges<'a>(out: &mut Vec<u8>, count: usize, ranges: impl Iterator<Item = KeyRange<'a>>) {
-    put_varint(out, count);
+    put_varint(out, count as u64);
     for KeyRange { begin, end } in ranges {
-        put_varint(out, begin.len() << 1 | usize::from(end != RangeEnd::Point));
+        put_varint(out, (begin.len() as u64) << 1 | u64::from(end != RangeEnd::Point));
         out.extend_from_slice(begin);
         if let RangeEnd::Before(end) = end {
-            put_varint(out, end.len());
+            put_varint(out, end.len() as u64);
             out.extend_from_slice(end);
         }
     }
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 /// A block of one record with this value.

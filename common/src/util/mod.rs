@@ -6,3 +6,4 @@ pub(crate) mod gather;
 pub(crate) mod ordered;
 pub(crate) mod pool;
 pub(crate) mod prng;
+pub(crate) mod varint;

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use common::StreamId;
+use common::internal::put_varint;
 
 /// A lookup decodes up to this many rows, and a change encodes them again.
 const GROUP_STREAMS: u64 = 32;
@@ -164,14 +165,6 @@ impl<const N: usize> Iterator for Rows<'_, N> {
 
 const fn group_of(stream: StreamId) -> u64 {
     stream.0 / GROUP_STREAMS
-}
-
-fn put_varint(bytes: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
 }
 
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
