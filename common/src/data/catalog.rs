@@ -676,10 +676,15 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn is_under(&self, stream: StreamId, prefix: &str) -> bool {
-        self.streams.live(stream).is_some_and(|of| {
-            of.kind != Kind::Internal && of.name.starts_with(prefix) && *of.name != *API_OUTCOMES
-        })
+        self.streams.live(stream).is_some_and(|of| is_under_prefix(&of.name, of.kind, prefix))
     }
+}
+
+/// Whether a subscription by `prefix` reads a stream of this name and kind.
+#[doc(hidden)]
+#[must_use]
+pub fn is_under_prefix(name: &str, kind: Kind, prefix: &str) -> bool {
+    kind != Kind::Internal && name.starts_with(prefix) && name != API_OUTCOMES
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::time::Duration;
 use std::sync::{Arc, Weak};
 
-use common::catalog::{API_OUTCOMES, Kind};
+use common::catalog::{Kind, is_under_prefix};
 use common::internal::Selector;
 use common::message::{Place, StreamState};
 use common::retention::Policy;
@@ -111,7 +111,7 @@ impl Database {
         let catalog =
             self.look_up(vec![Selector::DeletedAfter(prefix.to_owned(), version)]).await?;
         let matching = catalog.deleted_with_prefix(prefix).filter(|(name, id)| {
-            *name != API_OUTCOMES && catalog.deleted_kind(*id) != Some(Kind::Internal)
+            is_under_prefix(name, catalog.deleted_kind(*id).unwrap_or_default(), prefix)
         });
         let mut found = Vec::from_iter(matching.map(|(name, id)| (name.to_owned(), id)));
         found.sort_unstable_by_key(|(_, id)| *id);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
-use common::catalog::{API_OUTCOMES, Entry, Kind, LastCursor, NAME_BYTES_MAX, PREFIX_STREAMS};
+use common::catalog::{Entry, Kind, LastCursor, NAME_BYTES_MAX, PREFIX_STREAMS, is_under_prefix};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
@@ -143,9 +143,8 @@ pub(super) async fn covers(cursors: &Cursors, stream: StreamId) -> Result<bool> 
 
 /// The name of the stream that `entry` adds to a subscription by `prefix`, if any.
 pub(super) fn created_under<'a>(entry: &'a Entry, prefix: &str) -> Option<&'a str> {
-    let name =
-        entry.name.as_deref().filter(|_| entry.is_creation() && entry.kind != Kind::Internal);
-    name.filter(|name| name.starts_with(prefix) && *name != API_OUTCOMES)
+    let name = entry.name.as_deref().filter(|_| entry.is_creation());
+    name.filter(|name| is_under_prefix(name, entry.kind, prefix))
 }
 
 /// The catalog's records in the versions `after < version <= through`.
