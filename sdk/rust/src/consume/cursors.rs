@@ -37,7 +37,7 @@ pub(super) struct Cursors {
     subscription: Option<SubscriptionId>,
     /// The cursors that checkpoints must write, each until one has reached its version.
     due: Arc<Mutex<BTreeMap<StreamId, Version>>>,
-    /// Deleted streams whose cursors no checkpoint can move, and which may lag.
+    /// Of a prefix: deleted streams whose cursors no checkpoint can move, and which may lag.
     deleted: Arc<Mutex<BTreeSet<StreamId>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
@@ -222,7 +222,7 @@ impl Cursors {
     }
 
     /// Drops the cursors on the deleted streams that end through `through`, so that a restart does not take
-    /// their records for unread. Without a main cursor, one of them may be the consumer's only position.
+    /// their records for unread.
     async fn drop_deleted(&self, through: Version) -> Result<()> {
         let deleted = Vec::from_iter(lock(&self.deleted).iter().copied());
         if deleted.is_empty() {
@@ -231,9 +231,7 @@ impl Cursors {
         let states = self.db.describe_all(&deleted, through).await?;
         let read = states.iter().filter(|of| of.last_version <= through).map(|of| of.stream);
         let read = BTreeSet::from_iter(read);
-        if self.prefix_stream().is_some() {
-            Self::new(&self.db, &self.name, read.iter().copied())?.remove().await?;
-        }
+        Self::new(&self.db, &self.name, read.iter().copied())?.remove().await?;
         lock(&self.deleted).retain(|stream| !read.contains(stream));
         Ok(())
     }
@@ -321,7 +319,10 @@ impl Cursors {
     fn forget(&self, stream: StreamId) {
         lock(&self.streams).remove(&stream);
         let was_due = lock(&self.due).remove(&stream).is_some();
-        lock(&self.deleted).extend(was_due.then_some(stream));
+        // Without a prefix's main cursor, this one may be the consumer's only position.
+        if was_due && self.prefix_stream().is_some() {
+            lock(&self.deleted).insert(stream);
+        }
         self.writes.iter().for_each(|own| own.remove(stream));
     }
 

@@ -128,8 +128,8 @@ impl Database {
         let mut all = Vec::from_iter(streams.iter().copied().chain(&matching));
         let required = if on_deletion == OnDeletion::Continue { streams } else { &all };
         let latest = match listed_at {
-            Some(_) if all.is_empty() => Version::ZERO,
-            Some(_) if required.is_empty() => self.latest_version().await?,
+            // Only a subscription without a prefix uses it.
+            Some(_) if required.is_empty() => Version::ZERO,
             _ => resolve(self, required, Start::After(given)).await?.latest,
         };
         let ids = all.iter().map(|stream| stream.id);
