@@ -38,7 +38,7 @@ const PAGE: usize = PAGE_BYTES as usize;
 /// The journal is replaced after appending writes of this many times its capacity. Those leave most pages
 /// alone, so damage there would otherwise stay.
 const WRITTEN_FACTOR: usize = 8;
-/// Opening reads a slot at once.
+/// Bounds the room for appended entries, which a start must read and replay.
 const SPARE_BYTES_MAX: usize = 16 << 20;
 
 /// The packed trims and the entries of both slots. A stream's last entry of each kind counts.
