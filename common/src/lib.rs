@@ -76,6 +76,7 @@ pub mod internal {
     pub use crate::data::retention::tags::{CursorTags, SubscriptionId, is_last_floor, last_floor};
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
     pub use crate::message::copy::TrimStamp;
+    pub use crate::message::deletions::Deletions;
     pub use crate::message::ledger::{ConsumerCursors, LEDGER_STREAMS_MAX, LedgerScope};
     pub use crate::util::varint::put_varint;
 }

@@ -29,7 +29,7 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 11;
+pub const PROTOCOL: u16 = 12;
 /// The highest version that a client announces.
 pub const CLIENT_PROTOCOL: u16 = 11;
 /// The first version whose peers can read zstd blocks.
@@ -78,6 +78,8 @@ const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
 const PROTOCOL_10_FIRST_NUMBER: u16 = 170;
 /// Message types from this number on belong to protocol 11.
 const PROTOCOL_11_FIRST_NUMBER: u16 = 180;
+/// Message types from this number on belong to protocol 12.
+const PROTOCOL_12_FIRST_NUMBER: u16 = 190;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -107,6 +109,7 @@ impl Message {
 
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        PROTOCOL_12_FIRST_NUMBER.. => 12,
         PROTOCOL_11_FIRST_NUMBER.. => 11,
         PROTOCOL_10_FIRST_NUMBER.. => 10,
         PROTOCOL_9_FIRST_NUMBER.. => 9,
@@ -401,12 +404,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 13), (12, 13), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 14), (13, 14), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(11), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(12), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12]
         );
     }
 

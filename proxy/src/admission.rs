@@ -45,7 +45,9 @@ use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
 };
 use common::transaction::{request_bytes, validate, validate_appends};
-use common::{Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role};
+use common::{
+    Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role, Version,
+};
 
 use crate::batch::{Form, Transaction};
 use crate::catalog::CatalogCheck;
@@ -329,6 +331,7 @@ impl Proxy {
             charge: self.admission.take(bytes),
             definitions: Vec::new(),
             changes: Vec::new(),
+            checked_at: Version::ZERO,
             failed: None,
             ordinals: Default::default(),
         };

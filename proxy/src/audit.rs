@@ -211,6 +211,7 @@ mod tests {
             charge: Charge::default(),
             definitions: Vec::new(),
             changes: Vec::new(),
+            checked_at: Version::ZERO,
             failed,
             ordinals: Default::default(),
         });

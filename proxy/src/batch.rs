@@ -10,6 +10,7 @@ use core::borrow::Borrow;
 use std::collections::VecDeque;
 
 use common::catalog::Entry;
+use common::internal::Deletions;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
 use common::{Cx, Endpoint, IdScope, Mark, ShareMove, Time, Version, WallTime};
@@ -63,6 +64,8 @@ pub(crate) struct Transaction {
     pub(crate) definitions: Vec<Entry>,
     /// Its changes to the retention of streams.
     pub(crate) changes: Vec<Change>,
+    /// The version of the view by which it passed the catalog check.
+    pub(crate) checked_at: Version,
     /// Why it does not commit, as soon as that is known.
     pub(crate) failed: Option<CommitOutcome>,
     /// For each section, the number of records that earlier sections of the batch have for the same stream.
@@ -127,6 +130,8 @@ pub(crate) struct Batch {
     pub(crate) pair: Option<Pair>,
     /// The shard move that came with its version. It is applied when the batch enters Resolving.
     pub(crate) moved: Option<ShareMove>,
+    /// The deletions that came with its version. They are applied at the same time.
+    pub(crate) deletions: Option<Deletions>,
     /// In Resolving and after.
     pub(crate) resolution: Option<Resolution>,
     /// Its push waits, because its version is too far ahead of the known committed version.
@@ -258,11 +263,12 @@ impl Proxy {
             transactions,
             pair: None,
             moved: None,
+            deletions: None,
             resolution: None,
             is_held: false,
             pushed: None,
         });
-        self.ask_version(cx, number);
+        self.ask_version(cx, &self.batches[self.batches.len() - 1]);
     }
 
     /// Asserts that numbers are consecutive, no batch overtakes another, and version pairs ascend.

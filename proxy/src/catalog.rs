@@ -18,9 +18,9 @@
 //! sees every creation through that version. A later creation causes a conflict, because the proxy adds keys
 //! for the stream's name and id to the transaction's reads and writes.
 //!
-//! A deletion waits like a creation. A lagging view still admits writes to the deleted stream, so the client
-//! makes every proxy of the epoch catch up before it reports success. Proxies of later epochs trust their
-//! view only once it has reached the recovery version.
+//! A deletion waits like a creation. A lagging view still admits writes to the deleted stream, which
+//! `deletions` then refuses. Proxies of later epochs trust their view only once it has reached the recovery
+//! version.
 //!
 //! A waiting transaction delays only the later transactions of its lane.
 
@@ -120,14 +120,18 @@ impl CatalogView {
     }
 
     fn unknown(&self, transaction: &Transaction) -> Option<StreamId> {
-        let is_cleanup = |change: &Change| {
-            (change.value.is_none() || change.subject == Subject::Floor)
-                && self.get().is_deleted(change.stream)
+        let cleanups = transaction.changes.iter().filter(|change| is_cleanup(change));
+        let cleaned = cleanups.map(|change| change.stream).filter(|id| !self.get().is_deleted(*id));
+        written_streams(transaction).chain(cleaned).find(|id| !self.knows(transaction, *id))
+    }
+
+    pub(crate) fn refusal_of_unknown(&self, stream: StreamId) -> Refusal {
+        let detail = if self.get().is_deleted(stream) {
+            format!("stream {stream} was deleted")
+        } else {
+            format!("stream {stream} does not exist at {}", self.through())
         };
-        let changes = transaction.changes.iter().filter(|change| !is_cleanup(change));
-        let sections = transaction.request.sections.iter().map(|section| section.stream);
-        let mut named = sections.chain(changes.map(|change| change.stream));
-        named.find(|stream| !self.knows(transaction, *stream))
+        Refusal::new(Code::UnknownStream, detail)
     }
 
     /// The verdict on a transaction for which the view has caught up.
@@ -141,13 +145,7 @@ impl CatalogView {
             exclude_lower(self.get(), first.stream, &mut transaction.request);
         }
         transaction.definitions.iter().try_for_each(|entry| self.get().check(entry))?;
-        let Some(stream) = self.unknown(transaction) else { return Ok(()) };
-        let detail = if self.get().is_deleted(stream) {
-            format!("stream {stream} was deleted")
-        } else {
-            format!("stream {stream} does not exist at {}", self.through())
-        };
-        Err(Refusal::new(Code::UnknownStream, detail))
+        self.unknown(transaction).map_or(Ok(()), |stream| Err(self.refusal_of_unknown(stream)))
     }
 }
 
@@ -194,6 +192,7 @@ impl Proxy {
     }
 
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
+        transaction.checked_at = self.catalog.through();
         let catalog = self.catalog.get();
         let mut positions = transaction.changes.iter().filter_map(Change::position);
         let checked = positions.try_for_each(|position| catalog.check_position(position));
@@ -314,6 +313,18 @@ impl Proxy {
             assert!(waiter.needs.is_some() || is_asked, "{ticket} waits and nobody asks");
         }
     }
+}
+
+/// The streams that a transaction needs to be live.
+pub(crate) fn written_streams(transaction: &Transaction) -> impl Iterator<Item = StreamId> {
+    let changes = transaction.changes.iter().filter(|change| !is_cleanup(change));
+    let sections = transaction.request.sections.iter().map(|section| section.stream);
+    sections.chain(changes.map(|change| change.stream))
+}
+
+/// Whether a deleted stream takes the change.
+fn is_cleanup(change: &Change) -> bool {
+    change.value.is_none() || change.subject == Subject::Floor
 }
 
 /// The streams that a transaction creates or deletes, and its retention changes.

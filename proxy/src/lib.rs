@@ -19,6 +19,7 @@
 //! | `ends` | the conflict keys that Kafka's conditional produce needs |
 //! | `batch` | Batching: when a batch closes; the batch and its phases |
 //! | `version` | Versioning: the version pair from the sequencer |
+//! | `deletions` | Versioning: refusing writes to streams that an earlier version deletes |
 //! | `cut` | Resolving: splitting a batch's ranges by key shard |
 //! | `resolve` | Resolving: combining the resolvers' verdicts |
 //! | `settle` | Resolving: reporting outcomes to the resolvers |
@@ -48,6 +49,7 @@
 //!   for duplicate requests until the client confirms it.
 //! - I20: an epoch with fewer replicas than `min_replicas` commits nothing for clients.
 //! - I16: an idempotency id is a key that its transaction reads and writes.
+//! - I27: no write commits at a higher version than its stream's deletion.
 //!
 //! After every event but a request, `pump` advances each batch as far as it can, oldest first.
 #![forbid(unsafe_code)]
@@ -59,6 +61,7 @@ mod blocks;
 mod catalog;
 mod cut;
 mod degraded;
+mod deletions;
 mod ends;
 mod full_disk;
 mod heartbeat;
@@ -92,6 +95,7 @@ pub use timing::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 use admission::AdmissionControl;
 use batch::{Batch, Form, Gathering};
 use catalog::CatalogView;
+use deletions::ToldDeletions;
 use push::LogServer;
 use read_version::ReadVersions;
 use settle::Settlements;
@@ -149,6 +153,7 @@ pub struct Proxy {
     degraded: degraded::Window,
     stats: CommitStats,
     catalog: CatalogView,
+    deletions: ToldDeletions,
     /// For each node, the send time of the latest probe to which it has responded.
     probed_at: BTreeMap<NodeId, Time>,
     /// Set while this node reaches fewer replicas than `min_replicas`.
@@ -189,6 +194,7 @@ impl Proxy {
             degraded: degraded::Window::default(),
             stats: CommitStats::default(),
             catalog: CatalogView::new(plan),
+            deletions: ToldDeletions::default(),
             probed_at: BTreeMap::new(),
             replica_shortage: None,
         }
@@ -278,7 +284,10 @@ impl Proxy {
             }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             _ if is_client => {}
-            Message::VersionReply(reply) => self.handle_version_reply(from, reply),
+            Message::VersionReply(reply) => self.handle_version_reply(from, reply, None),
+            Message::VersionReplyWithDeletions(full) => {
+                self.handle_version_reply(from, full.reply, Some(full.deletions))
+            }
             Message::Resolved(resolved) => self.handle_resolved(from, resolved),
             Message::Durable(durable) => self.handle_durable(cx, from, durable),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),

@@ -76,10 +76,10 @@ impl Proxy {
     fn resend(&mut self, cx: &mut Cx<'_>, place: usize) {
         let batch = &mut self.batches[place];
         batch.sent_at = cx.now;
-        let (number, is_held) = (batch.number, batch.is_held);
+        let is_held = batch.is_held;
         if batch.phase == Phase::Versioning && batch.pair.is_none() {
             cx.mark(Mark::Retransmit);
-            return self.ask_version(cx, number);
+            return self.ask_version(cx, &self.batches[place]);
         }
         if !self.awaited(place).is_empty() {
             cx.mark(Mark::Retransmit);

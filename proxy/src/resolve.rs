@@ -54,6 +54,7 @@ impl Proxy {
 
     fn resolve(&mut self, cx: &mut Cx<'_>, place: usize, pair: Pair) {
         let resolver_count = self.plan.resolvers.len();
+        self.refuse_deleted(cx, place);
         let batch = &mut self.batches[place];
         for transaction in &mut batch.transactions {
             refuse_future(cx, transaction, pair.version);

@@ -3,22 +3,35 @@
 //! A request carries its batch's number; these are consecutive from 1. Responses may arrive in any order. A
 //! repeated request gets the same pair.
 
-use common::message::{VersionReply, VersionRequest};
+use common::internal::Deletions;
+use common::message::{Message, VersionReply, VersionRequest, VersionRequestWithDeletions};
 use common::{Cx, Endpoint};
 
 use crate::Proxy;
-use crate::batch::Pair;
+use crate::batch::{Batch, Pair};
 
 impl Proxy {
-    pub(crate) fn ask_version(&self, cx: &mut Cx<'_>, number: u64) {
+    pub(crate) fn ask_version(&self, cx: &mut Cx<'_>, batch: &Batch) {
+        let number = batch.number;
         // Confirm all responses before the first missing one (I15).
         let missing = self.batches.iter().find(|batch| batch.pair.is_none());
         let answered = missing.map_or(self.next_number, |batch| batch.number) - 1;
         assert!(answered < number, "batch {number} asks for what it has: {answered}");
-        cx.send(self.plan.sequencer, self.plan.epoch, VersionRequest { number, answered });
+        let (request, streams) = (VersionRequest { number, answered }, batch.deleted_streams());
+        let message: Message = if streams.is_empty() {
+            request.into()
+        } else {
+            VersionRequestWithDeletions { request, streams }.into()
+        };
+        cx.send(self.plan.sequencer, self.plan.epoch, message);
     }
 
-    pub(crate) fn handle_version_reply(&mut self, from: Endpoint, reply: VersionReply) {
+    pub(crate) fn handle_version_reply(
+        &mut self,
+        from: Endpoint,
+        reply: VersionReply,
+        deletions: Option<Deletions>,
+    ) {
         if from != self.plan.sequencer {
             return;
         }
@@ -35,6 +48,7 @@ impl Proxy {
         let earlier = batch.pair.replace(pair);
         if earlier.is_none() {
             batch.moved = moved;
+            batch.deletions = deletions;
         }
         assert!(earlier.is_none_or(|earlier| earlier == pair), "I15: {earlier:?}, then {pair:?}");
     }

@@ -127,6 +127,7 @@ bugs! {
     CopyRepeated "L09" "Catch-up asks again for data that is on its way." ["O20.bytes"],
     PushRepeated "L10" "A proxy resends pushes that are on their way." ["O20.bytes"],
     StarvedNodeStays "L11" "Roles stay on the only node that is starved." ["O20.resume"],
+    DeletionsUntold "C04" "The sequencer does not tell proxies of deleted streams." ["I27"],
 }
 
 bugs! {

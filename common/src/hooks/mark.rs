@@ -331,4 +331,6 @@ marks! {
     TrimsPaged "log.trims_paged" Common,
     /// A restart took a block of idempotency ids from a segment's copy.
     IdsFromCopy "logserver.ids_from_copy" Common,
+    /// A proxy refused a write whose stream an earlier version deletes.
+    DeletionOvertook "proxy.deletion_overtook" Rare,
 }

@@ -1,8 +1,22 @@
-//! Rewrites responses for clients of earlier releases.
+//! Rewrites messages for peers of earlier releases.
 
-use super::Pulled;
+use super::{Message, Pulled};
 use crate::Payload;
 use crate::packed::{is_zstd, pack, unpack};
+
+impl Message {
+    /// What a node gets instead if its protocol lacks this message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn downgraded(&self) -> Option<Self> {
+        match self {
+            Self::PagedCopy(paged) => Some(paged.clone().without_pages()),
+            Self::VersionRequestWithDeletions(full) => Some(full.request.into()),
+            Self::VersionReplyWithDeletions(full) => Some(full.reply.clone().into()),
+            _ => None,
+        }
+    }
+}
 
 impl Pulled {
     /// The response with its zstd blocks in LZ4, or `None` if it has none. A damaged block stays as it is, so

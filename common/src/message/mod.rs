@@ -43,6 +43,7 @@ mod client;
 mod configure;
 pub(crate) mod copy;
 mod damage;
+pub(crate) mod deletions;
 mod downgrade;
 pub(crate) mod ledger;
 mod link;
@@ -71,6 +72,8 @@ pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, Copy,
 #[doc(hidden)]
 pub use copy::{CopiedPage, PagedCopy};
 pub use damage::{LockSource, LogDamaged};
+#[doc(hidden)]
+pub use deletions::{VersionReplyWithDeletions, VersionRequestWithDeletions};
 #[doc(hidden)]
 pub use ledger::{LedgerExcerpt, ReadLedger};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
@@ -259,6 +262,8 @@ messages! {
     183 LedgerExcerpt Pull boxed,
     184 PagedCopy Pull boxed,
     185 CopiedPage Pull boxed,
+    190 VersionRequestWithDeletions Control,
+    191 VersionReplyWithDeletions Control boxed,
 }
 
 impl Message {

@@ -47,6 +47,36 @@ fn a_probe_is_refused_only_once_the_view_has_caught_up() {
 }
 
 #[test]
+fn a_lagging_proxy_commits_no_write_after_a_deletion() {
+    let (mut world, _) = deleted();
+    assert_eq!(code(&world.settle(client(1), 1, &append(1, "late"))), Some(Code::Overloaded));
+    let policy = Change::policy(STREAM, Policy { age_ms: 1, bytes: 0 }).to_record();
+    let policy = fresh(&mut world, 2, StreamId::RETENTION, policy);
+    assert_eq!(code(&world.settle(client(1), 1, &policy)), Some(Code::Overloaded));
+    world.cut.clear();
+    world.run_for(2000);
+    assert_eq!(code(&world.settle(client(1), 1, &append(3, "late"))), Some(Code::UnknownStream));
+}
+
+#[test]
+fn a_deletion_that_fails_delays_writes_only_briefly() {
+    let mut world = World::serving(plan(2, &[""], 1, 1), Knobs::small(), CALM, 1);
+    assert!(is_committed(&world.settle(client(9), 1, &append(1, "known"))));
+    let mut catalog = Catalog::default();
+    catalog.apply(&catalog.creation("first", STREAM)).unwrap();
+    let deletion = catalog.deletion(STREAM).unwrap().to_record();
+    let key = || Ranges::from_ranges([KeyRange::point(b"k")]);
+    let deletion =
+        CommitRequest { reads: key(), ..fresh(&mut world, 2, StreamId::CATALOG, deletion) };
+    let rival = CommitRequest { writes: key(), ..request(1) };
+    assert!(is_committed(&world.settle(client(0), 0, &rival)));
+    assert!(matches!(world.settle(client(0), 0, &deletion), CommitOutcome::Conflict { .. }));
+    assert_eq!(code(&world.settle(client(1), 1, &append(1, "soon"))), Some(Code::Overloaded));
+    world.run_for(5);
+    assert!(is_committed(&world.settle(client(1), 1, &append(2, "again"))));
+}
+
+#[test]
 fn a_view_below_the_recovery_version_is_not_trusted() {
     let (mut world, _) = deleted();
     world.proxies[1].catalog.follower.replica.through = RV.minus_saturating(1);

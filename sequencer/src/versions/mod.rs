@@ -14,6 +14,7 @@
 //! | in | out |
 //! |---|---|
 //! | `VersionRequest {number, answered}` | `VersionReply {number, previous_version, version, commit_time, moved}` |
+//! | `VersionRequestWithDeletions` | the same, and `VersionReplyWithDeletions` as each proxy's next reply |
 //! | `Load`, `Cut` | `FindLoad`, `FindCut` to resolvers: see `balance` |
 //!
 //! # Invariants
@@ -22,6 +23,7 @@
 //! - I6: a border between key shards moves at one version. Each proxy learns of the move with its first pair
 //!   at or above that version.
 //! - I15: a reply is kept until its proxy confirms it, so a retransmitted request gets the same pair.
+//! - I27: a proxy learns of a deletion with its first pair above that version.
 //! - A proxy's requests are served in the order of their numbers. After a gap, at most [`REQUESTS_EARLY_MAX`]
 //!   requests wait. Further ones are dropped, and the proxy retransmits them.
 //!
@@ -34,10 +36,13 @@ mod balance_tests;
 mod tests;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use common::message::{EpochPlan, VersionReply, VersionRequest};
-use common::{Cx, Endpoint, Epoch, Event, InjectedBug, Mark, Message, Note, Role, Time, Version};
+use common::internal::Deletions;
+use common::message::{EpochPlan, VersionReply, VersionReplyWithDeletions, VersionRequest};
+use common::{
+    Cx, Endpoint, Epoch, Event, InjectedBug, Mark, Message, Note, Role, StreamId, Time, Version,
+};
 
 use balance::{BALANCE, Balance};
 pub use balance::{BalanceStatus, Rest, ShareStatus};
@@ -75,10 +80,28 @@ pub const fn step_max(life_versions: u64) -> u64 {
 struct ProxyRequests {
     /// The last number that was served.
     served: u64,
-    /// Numbers that wait for an earlier one.
-    early: BTreeSet<u64>,
+    /// Numbers that wait for an earlier one, with the streams that their batches delete.
+    early: BTreeMap<u64, Vec<StreamId>>,
     /// Replies that the proxy may ask for again (I15).
-    replies: BTreeMap<u64, VersionReply>,
+    replies: BTreeMap<u64, Reply>,
+    /// For its next reply.
+    untold: Option<Deletions>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Reply {
+    pair: VersionReply,
+    deletions: Option<Deletions>,
+}
+
+impl Reply {
+    fn to_message(&self) -> Message {
+        let reply = self.pair.clone();
+        match self.deletions.clone() {
+            Some(deletions) => VersionReplyWithDeletions { reply, deletions }.into(),
+            None => reply.into(),
+        }
+    }
 }
 
 /// The state machine that issues versions.
@@ -136,7 +159,12 @@ impl Sequencer {
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
             Event::Message { from, epoch, message } if epoch == self.epoch => match message {
-                Message::VersionRequest(request) => self.handle_version_request(cx, from, request),
+                Message::VersionRequest(request) => {
+                    self.handle_version_request(cx, from, request, Vec::new())
+                }
+                Message::VersionRequestWithDeletions(full) => {
+                    self.handle_version_request(cx, from, full.request, full.streams)
+                }
                 Message::Load(load) => self.handle_load(cx, from, load),
                 Message::Cut(cut) => self.handle_cut(cx, from, cut),
                 _ => {}
@@ -146,7 +174,13 @@ impl Sequencer {
         }
     }
 
-    fn handle_version_request(&mut self, cx: &mut Cx<'_>, from: Endpoint, request: VersionRequest) {
+    fn handle_version_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        request: VersionRequest,
+        deleted: Vec<StreamId>,
+    ) {
         let VersionRequest { number, answered } = request;
         // Only the proxy incarnations in the plan get versions.
         let Some(asker) = self.askers.get_mut(&from) else { return };
@@ -166,7 +200,7 @@ impl Sequencer {
             }
             if let Some(reply) = asker.replies.get(&number) {
                 cx.mark(Mark::VersionRequestAgain);
-                cx.send(from, self.epoch, reply.clone());
+                cx.send(from, self.epoch, reply.to_message());
             }
             return;
         }
@@ -174,7 +208,7 @@ impl Sequencer {
             cx.mark(Mark::VersionRequestEarly);
         }
         if number == asker.served + 1 || asker.early.len() < REQUESTS_EARLY_MAX {
-            asker.early.insert(number);
+            asker.early.insert(number, deleted);
         }
         self.serve(cx, from);
     }
@@ -184,21 +218,31 @@ impl Sequencer {
         loop {
             let asker = self.askers.get_mut(&proxy).expect("the caller has found it");
             let number = asker.served + 1;
-            if asker.replies.len() >= REPLIES_KEPT_MAX || !asker.early.remove(&number) {
+            if asker.replies.len() >= REPLIES_KEPT_MAX {
                 return;
             }
-            let mut reply = self.assign(cx, number);
-            reply.moved = self.balance.tell(proxy, reply.version);
+            let Some(deleted) = asker.early.remove(&number) else { return };
+            let mut pair = self.assign(cx, number);
+            pair.moved = self.balance.tell(proxy, pair.version);
+            let (previous, version) = (pair.previous_version, pair.version);
             let asker = self.askers.get_mut(&proxy).expect("the caller has found it");
             asker.served = number;
-            asker.replies.insert(number, reply.clone());
-            cx.note(Note::Assigned {
-                epoch: self.epoch,
-                previous: reply.previous_version,
-                version: reply.version,
-                proxy,
-            });
-            cx.send(proxy, self.epoch, reply);
+            let reply = Reply { pair, deletions: asker.untold.take() };
+            cx.note(Note::Assigned { epoch: self.epoch, previous, version, proxy });
+            cx.send(proxy, self.epoch, reply.to_message());
+            asker.replies.insert(number, reply);
+            if !deleted.is_empty() && !cx.has_bug(InjectedBug::DeletionsUntold) {
+                self.add_deletions(&Deletions::new(version, deleted));
+            }
+        }
+    }
+
+    fn add_deletions(&mut self, deletions: &Deletions) {
+        for asker in self.askers.values_mut() {
+            match &mut asker.untold {
+                Some(untold) => untold.extend(deletions.clone()),
+                None => asker.untold = Some(deletions.clone()),
+            }
         }
     }
 
@@ -245,15 +289,15 @@ impl Sequencer {
         );
         self.balance.check(self.last);
         for (proxy, asker) in &self.askers {
-            let ProxyRequests { served, early, replies } = asker;
+            let ProxyRequests { served, early, replies, .. } = asker;
             assert!(
-                early.first().is_none_or(|first| first > served)
+                early.keys().next().is_none_or(|first| first > served)
                     && replies.last_key_value().is_none_or(|(last, _)| last <= served),
                 "{proxy:?} is served up to {served}: waiting {early:?}, kept {replies:?}"
             );
             assert!(early.len() <= REQUESTS_EARLY_MAX + 1 && replies.len() <= REPLIES_KEPT_MAX);
-            let ascending = replies.values().zip(replies.values().skip(1));
-            for (one, next) in ascending {
+            let pairs = || replies.values().map(|reply| &reply.pair);
+            for (one, next) in pairs().zip(pairs().skip(1)) {
                 assert!(one.version <= next.previous_version, "I1: {one:?} before {next:?}");
             }
         }

@@ -1,5 +1,7 @@
 //! Pairs, retransmissions, gaps and bounds of the sequencer.
 
+use std::collections::BTreeSet;
+
 use common::machine::Output;
 use common::message::ResolverShare;
 use common::{FENCE_JUMP_VERSIONS, Incarnation, Knobs, NodeId, Peer, Prng, WallTime};

@@ -304,6 +304,9 @@ impl Process for Actor {
                 if let Message::ReadVersionReply(ReadVersionReply { request, version }) = message {
                     actor.io.observe(Observation::GotReadVersion { number: request.0, version });
                 }
+                if let Message::CatalogExcerpt(excerpt) = &message {
+                    actor.io.shared.borrow_mut().deletions.observe(excerpt);
+                }
                 // What is addressed to an earlier connection is dropped.
                 if to.incarnation == actor.io.session.me_at(from.node).incarnation {
                     actor.io.session.step(cx, Event::Message { from, epoch, message });

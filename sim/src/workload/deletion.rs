@@ -1,11 +1,12 @@
 //! Writers race to create, append to and delete one name. Each new stream must have an unused id and start
 //! at offset 0. Once a deletion has returned, every writer tries to append through its proxy and must fail.
-//! A reader at the stream's end must fail too.
+//! A reader at the stream's end must fail too. Appends that race the deletion must not follow it (I27).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::session::{Answer, PullFrom, PullerId};
 use client::{Error, Transaction};
+use common::message::CatalogExcerpt;
 use common::{Code, Cx, Offset, Prng, StreamId, Version};
 
 use super::actor::Io;
@@ -14,6 +15,8 @@ use super::writer::{Doing, Writer};
 const NAME: &str = "reused";
 /// Streams per run. The catalog is never trimmed, and simulated disks are small.
 const CREATED_MAX: usize = 12;
+/// Appends that race one deletion.
+const RACING_MAX: u32 = 24;
 
 /// What the writers were told.
 #[derive(Debug, Default)]
@@ -21,6 +24,48 @@ pub(super) struct Deletions {
     pub(super) is_off: bool,
     created: BTreeSet<StreamId>,
     last_deleted: Option<StreamId>,
+    /// The stream that is being deleted, and how many more appends may race that.
+    racing: Option<(StreamId, u32)>,
+    /// The streams to which a racing append was sent.
+    raced: BTreeSet<StreamId>,
+    /// For each stream, the highest version of a racing append.
+    appended: BTreeMap<StreamId, Version>,
+    deleted_at: BTreeMap<StreamId, Version>,
+}
+
+impl Deletions {
+    /// Learns the versions of deletions from a node's response.
+    pub(super) fn observe(&mut self, excerpt: &CatalogExcerpt) {
+        let deleted = excerpt.streams.iter().filter_map(|of| Some((of.id, of.deleted_at?)));
+        for (stream, version) in deleted.filter(|(_, version)| *version > Version::ZERO) {
+            self.deleted_at.entry(stream).or_insert(version);
+            self.check_order(stream);
+        }
+    }
+
+    fn note_append(&mut self, stream: StreamId, version: Version) {
+        let highest = self.appended.entry(stream).or_default();
+        *highest = version.max(*highest);
+        self.check_order(stream);
+    }
+
+    fn check_order(&self, stream: StreamId) {
+        if let Some((append, deletion)) =
+            self.appended.get(&stream).zip(self.deleted_at.get(&stream))
+        {
+            assert!(
+                append <= deletion,
+                "I27: {stream} is deleted at {deletion}, written at {append}"
+            );
+        }
+    }
+
+    fn next_racing(&mut self) -> Option<StreamId> {
+        let (stream, left) = self.racing.as_mut()?;
+        *left = left.checked_sub(1)?;
+        self.raced.insert(*stream);
+        Some(*stream)
+    }
 }
 
 /// The open call.
@@ -31,6 +76,7 @@ pub(super) enum Deleting {
     Create,
     Append(StreamId),
     Delete(StreamId),
+    AppendDuring(StreamId),
     AppendAfter(StreamId),
     Read(PullerId),
     /// After the deletion: a version above it, and then the catalog at that version.
@@ -61,6 +107,10 @@ impl Writer {
     }
 
     pub(super) fn write_to_deleted(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
+        let racing = io.shared.borrow_mut().deletions.next_racing();
+        if let Some(stream) = racing {
+            self.call_deleting(cx, io, Deleting::AppendDuring(stream));
+        }
         let Some(stream) = io.shared.borrow().deletions.last_deleted else { return };
         if self.tried_deleted.replace(stream) != Some(stream) {
             self.call_deleting(cx, io, Deleting::AppendAfter(stream));
@@ -87,12 +137,19 @@ impl Writer {
                 Deleting::Append(stream)
             }
             (Deleting::Append(stream), Ok(Answer::Committed(committed)))
-                if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO) =>
+                if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO)
+                    || io.shared.borrow().deletions.raced.contains(&stream) =>
             {
                 self.read_from_end(cx, io, stream, committed.position.version);
                 Deleting::Delete(stream)
             }
+            (Deleting::AppendDuring(stream), Ok(Answer::Committed(committed))) => {
+                io.shared.borrow_mut().deletions.note_append(stream, committed.position.version);
+                let Some(stream) = io.shared.borrow_mut().deletions.next_racing() else { return };
+                Deleting::AppendDuring(stream)
+            }
             (Deleting::Delete(stream), Ok(Answer::Retained)) => {
+                io.shared.borrow_mut().deletions.racing = None;
                 io.shared.borrow_mut().deletions.last_deleted = Some(stream);
                 self.write_to_deleted(cx, io);
                 Deleting::ReadVersion(stream)
@@ -160,8 +217,13 @@ impl Writer {
             Deleting::Read(puller) => io.session.pull(cx, call, puller, Version::ZERO),
             Deleting::ReadVersion(_) => io.session.read_version(cx, call),
             Deleting::Create => io.session.create_stream(cx, call, NAME),
-            Deleting::Delete(stream) => io.session.delete_streams(cx, call, vec![stream]),
-            Deleting::Append(stream) | Deleting::AppendAfter(stream) => {
+            Deleting::Delete(stream) => {
+                io.shared.borrow_mut().deletions.racing = Some((stream, RACING_MAX));
+                io.session.delete_streams(cx, call, vec![stream]);
+            }
+            Deleting::Append(stream)
+            | Deleting::AppendDuring(stream)
+            | Deleting::AppendAfter(stream) => {
                 let mut transaction = Transaction::new();
                 transaction.append(stream, "x");
                 io.session.commit(cx, call, transaction);

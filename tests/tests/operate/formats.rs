@@ -1,4 +1,4 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8 and 9.
+//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, 11 and 12.
 
 use common::archive::{ArchiveId, Eviction};
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
@@ -21,6 +21,7 @@ const FRAMES_4: &[u8] = include_bytes!("../../data/formats/protocol-4");
 const FRAMES_8: &[u8] = include_bytes!("../../data/formats/protocol-8");
 const FRAMES_9: &[u8] = include_bytes!("../../data/formats/protocol-9");
 const FRAMES_11: &[u8] = include_bytes!("../../data/formats/protocol-11");
+const FRAMES_12: &[u8] = include_bytes!("../../data/formats/protocol-12");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -144,6 +145,31 @@ fn the_frames_of_paged_copies_are_frozen() {
     ];
     let written = frames(messages, 11);
     assert_eq!(written, FRAMES_11);
+}
+
+#[test]
+fn the_frames_of_protocol_12_are_frozen() {
+    use common::message::{
+        VersionReply, VersionReplyWithDeletions, VersionRequest, VersionRequestWithDeletions,
+    };
+    let (request, streams) = (VersionRequest { number: 2, answered: 1 }, vec![StreamId(17)]);
+    let reply = VersionReply {
+        number: 2,
+        previous_version: Version(5),
+        version: Version(6),
+        commit_time: WallTime(7),
+        moved: None,
+    };
+    let deletions = common::internal::Deletions::new(Version(4), streams.clone());
+    let full = [
+        VersionRequestWithDeletions { request, streams }.into(),
+        VersionReplyWithDeletions { reply: reply.clone(), deletions }.into(),
+    ];
+    assert_eq!(
+        full.each_ref().map(Message::downgraded),
+        [Some(request.into()), Some(reply.into())]
+    );
+    assert_eq!(frames(full, 12), FRAMES_12);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

@@ -375,8 +375,7 @@ impl Peers {
     fn send_now(&mut self, id: ConnectionId, envelope: &Envelope) {
         let Some(known) = self.connections.get_mut(&id) else { return };
         if envelope.message.protocol() > known.protocol {
-            if let Message::PagedCopy(paged) = &envelope.message {
-                let message = paged.clone().without_pages();
+            if let Some(message) = envelope.message.downgraded() {
                 return self.send_now(id, &Envelope { message, ..*envelope });
             }
             let (name, protocol) = (envelope.message.name(), known.protocol);

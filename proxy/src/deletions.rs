@@ -1,0 +1,91 @@
+//! Keeps a write from committing after the deletion of its stream (I27).
+//!
+//! The catalog check comes before a transaction has a version, and its view may lag. So a proxy names a
+//! batch's deletions in its version request, and the sequencer passes them on with every proxy's next version.
+//! Those deletions may still fail. A write to such a stream is therefore refused as retryable until the view
+//! has reached them.
+
+use std::collections::VecDeque;
+
+use common::internal::Deletions;
+use common::message::CommitOutcome;
+use common::{Code, Cx, Mark, Refusal, StreamId, Version};
+
+use crate::Proxy;
+use crate::batch::Batch;
+use crate::catalog::written_streams;
+
+/// Further replies are merged into the last one.
+const UNSEEN_MAX: usize = 64;
+/// The view needs about one commit's time.
+const RETRY_AFTER_MS: u32 = 5;
+
+/// What the sequencer has told this proxy.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ToldDeletions {
+    /// Those that the view has not reached, oldest first.
+    unseen: VecDeque<Deletions>,
+    /// A transaction that was checked by a view of this version needs no second check.
+    latest: Version,
+}
+
+impl ToldDeletions {
+    fn add(&mut self, deletions: Deletions) {
+        self.latest = deletions.through;
+        match self.unseen.get_mut(UNSEEN_MAX - 1) {
+            Some(last) => last.extend(deletions),
+            None => self.unseen.push_back(deletions),
+        }
+    }
+
+    fn forget_through(&mut self, seen: Version) {
+        while self.unseen.pop_front_if(|of| of.through <= seen).is_some() {}
+    }
+
+    fn unseen_version(&self, stream: StreamId) -> Option<Version> {
+        self.unseen.iter().rfind(|of| of.contains(stream)).map(|of| of.through)
+    }
+}
+
+impl Batch {
+    pub(crate) fn deleted_streams(&self) -> Vec<StreamId> {
+        let entries = self.transactions.iter().flat_map(|of| &of.definitions);
+        entries.filter(|entry| entry.is_deletion()).map(|entry| entry.stream).collect()
+    }
+}
+
+impl Proxy {
+    /// Removes the transactions that a deletion has overtaken from a batch that is about to be resolved.
+    pub(crate) fn refuse_deleted(&mut self, cx: &mut Cx<'_>, place: usize) {
+        if let Some(deletions) = self.batches[place].deletions.take() {
+            self.deletions.add(deletions);
+        }
+        self.deletions.forget_through(self.catalog.through());
+        let transactions = &mut self.batches[place].transactions;
+        if transactions.iter().all(|of| of.checked_at >= self.deletions.latest) {
+            return;
+        }
+        for transaction in core::mem::take(transactions) {
+            let refusal =
+                written_streams(&transaction).find_map(|id| self.deletion_refusal(cx, id));
+            match refusal {
+                Some(refusal) => {
+                    cx.mark(Mark::DeletionOvertook);
+                    self.finish(cx, transaction, CommitOutcome::Refused(refusal));
+                }
+                None => self.batches[place].transactions.push(transaction),
+            }
+        }
+    }
+
+    fn deletion_refusal(&mut self, cx: &mut Cx<'_>, stream: StreamId) -> Option<Refusal> {
+        if self.catalog.get().is_deleted(stream) {
+            return Some(self.catalog.refusal_of_unknown(stream));
+        }
+        let version = self.deletions.unseen_version(stream)?;
+        // A deletion that fails writes no record, which would end the long poll.
+        self.catalog.follower.hurry(cx, Some(version));
+        let detail = format!("stream {stream} is being deleted");
+        Some(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS))
+    }
+}
