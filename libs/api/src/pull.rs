@@ -6,7 +6,7 @@
 //! first, and skips what it has delivered.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use common::catalog::Kind;
@@ -32,17 +32,14 @@ const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
 /// How often a pull that follows looks for new partitions of its topics.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The names of the latest deleted streams are kept for the writes that raced their deletions.
-const DELETED_NAMES_MAX: usize = 65_536;
 
 struct Pull {
     db: Database,
     caller: Arc<dyn Caller>,
     subscription: Subscription,
     names: BTreeMap<StreamId, String>,
-    deleted_names: VecDeque<(StreamId, String)>,
-    /// Those that the end of the current version will report.
-    deleted_streams: Vec<String>,
+    /// The end of the current version reports them.
+    deleted: BTreeMap<StreamId, String>,
     prefix: Option<String>,
     reported_topics: BTreeSet<String>,
     next_topic_check: Duration,
@@ -147,8 +144,7 @@ impl Gateway {
             caller,
             subscription,
             names,
-            deleted_names: VecDeque::new(),
-            deleted_streams: Vec::new(),
+            deleted: BTreeMap::new(),
             prefix: request.prefix,
             reported_topics: BTreeSet::new(),
             next_topic_check: self.db.clock().now() + TOPIC_CHECK_INTERVAL,
@@ -228,15 +224,11 @@ impl Pull {
     fn remove_stream(&mut self, stream: StreamId) {
         let Some(name) = self.names.remove(&stream) else { return };
         self.highest_id = self.highest_id.max(stream.0);
-        if self.deleted_names.len() == DELETED_NAMES_MAX {
-            self.deleted_names.pop_front();
-        }
-        self.deleted_streams.push(name.clone());
-        self.deleted_names.push_back((stream, name));
+        self.deleted.insert(stream, name);
     }
 
     fn name(&self, stream: StreamId) -> Result<&String> {
-        let deleted = || Some(&self.deleted_names.iter().rfind(|(id, _)| *id == stream)?.1);
+        let deleted = || self.deleted.get(&stream);
         let unknown = || Error::new(Code::UnknownStream, format!("stream {stream} was deleted"));
         self.names.get(&stream).or_else(deleted).ok_or_else(unknown)
     }
@@ -306,7 +298,7 @@ impl Pull {
             deleted_streams: if more {
                 Vec::new()
             } else {
-                core::mem::take(&mut self.deleted_streams)
+                core::mem::take(&mut self.deleted).into_values().collect()
             },
             done: Some(!more && self.version >= self.last),
             ..PullResponse::default()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -15,8 +14,6 @@ from ._native import Stream, Table
 T = TypeVar("T")
 Op = Literal["append", "put", "delete"]
 OPS: tuple[Op, ...] = ("append", "put", "delete")
-# The names of the latest deleted streams are kept for the writes that raced their deletions.
-DELETED_NAMES_MAX = 65_536
 
 
 @dataclass(frozen=True)
@@ -75,7 +72,7 @@ class Batch:
     created: tuple[str, ...] = ()
     """The streams that this version adds to a subscription by prefix."""
     deleted: tuple[str, ...] = ()
-    """Those that it deletes, with `continue_after_deletions`. A write that raced that may still follow."""
+    """Those that it deletes, with `continue_after_deletions`."""
 
     @property
     def commit_time(self) -> datetime:
@@ -95,7 +92,6 @@ class Decoder:
 
     def __init__(self, streams: Iterable[Stream | Table]) -> None:
         self._names = {stream.id: stream.name for stream in streams}
-        self._deleted: deque[int] = deque()
 
     def __call__(self, fields: _native._Batch) -> Batch:
         version, commit_time_us, rows, may_be_partial, created, deleted = fields
@@ -104,8 +100,5 @@ class Decoder:
             Record(self._names[stream], offset, transaction, OPS[op], key, value, time_us, headers)
             for stream, offset, transaction, op, key, value, time_us, headers in rows
         ]
-        new, gone = tuple(name for _, name in created), tuple(self._names[stream] for stream in deleted)
-        self._deleted.extend(deleted)
-        while len(self._deleted) > DELETED_NAMES_MAX:
-            del self._names[self._deleted.popleft()]
+        new, gone = tuple(name for _, name in created), tuple(self._names.pop(stream) for stream in deleted)
         return Batch(version, commit_time_us, records, may_be_partial, new, gone)

@@ -147,6 +147,7 @@ impl Delivery {
             }
             let changes_streams = !batch.created.is_empty() || !batch.deleted.is_empty();
             if new.is_empty() && (changes_streams || !batch.records.is_empty()) {
+                self.follower.check_not_deleted(&batch)?;
                 batch.deleted.iter().for_each(|id| self.follower.note_deletion(*id, batch.version));
                 self.pulled.push_back(batch);
             }

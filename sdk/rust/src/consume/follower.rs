@@ -3,7 +3,7 @@
 //! A pull has one start, so a stream joins it when the others have reached that stream's start. With many
 //! streams under a prefix, it reads in *rounds*: each pulls only the streams with records through its end.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::PullFrom;
 use client::handle::Reader;
@@ -28,8 +28,8 @@ pub(super) struct Follower {
     pub(super) through: Version,
     changes: Option<Changes>,
     on_deletion: OnDeletion,
-    /// Its deleted streams, each with the version from which it need not be pulled.
-    deleted: VecDeque<(Version, StreamId)>,
+    /// Its deleted streams, with the versions of their deletions.
+    deleted: BTreeMap<StreamId, Version>,
     round: Option<Round>,
     /// The next offsets, so that a gap between two rounds is an error (I12).
     offsets: BTreeMap<StreamId, Offset>,
@@ -54,7 +54,7 @@ impl Follower {
             filter,
             changes: None,
             on_deletion: OnDeletion::Fail,
-            deleted: VecDeque::new(),
+            deleted: BTreeMap::new(),
             round: None,
             offsets: BTreeMap::new(),
             reader: None,
@@ -106,10 +106,19 @@ impl Follower {
         self.starts.contains_key(&stream)
     }
 
-    /// Stops pulling a stream some time after its deletion, because a write that a proxy has admitted by then
-    /// can still commit.
+    /// Stops pulling a stream some time after its deletion, because nodes up to 0.3.0 can still commit a
+    /// write to it.
     pub(super) fn note_deletion(&mut self, stream: StreamId, version: Version) {
-        self.deleted.push_back((version.plus(LIFE_VERSIONS_MAX), stream));
+        self.deleted.insert(stream, version);
+    }
+
+    /// Fails if such a write is in the batch. The consumer may have forgotten the stream.
+    pub(super) fn check_not_deleted(&self, batch: &Batch) -> Result<()> {
+        let mut streams = batch.records.iter().map(|record| record.stream);
+        let Some(stream) = streams.find(|id| self.deleted.contains_key(id)) else { return Ok(()) };
+        let detail =
+            format!("stream {stream} was written at {}, after its deletion", batch.version);
+        Err(Error::new(Code::UnknownStream, detail))
     }
 
     /// Returns the versions after `through` again, now with these streams. It is within the last pull.
@@ -166,7 +175,8 @@ impl Follower {
     }
 
     fn forget_deleted(&mut self) {
-        while let Some((_, stream)) = self.deleted.pop_front_if(|(end, _)| *end <= self.through) {
+        let before = self.through.minus_saturating(LIFE_VERSIONS_MAX);
+        for (stream, _) in self.deleted.extract_if(.., |_, version| *version <= before) {
             self.starts.remove(&stream);
             self.offsets.remove(&stream);
             if let Some(round) = &mut self.round {

@@ -43,8 +43,7 @@ pub struct Batch {
     /// [prefix](SubscribeOptions::prefix). Such a batch may have no records.
     pub created: Vec<(StreamId, String)>,
     /// The streams that this version deletes, in a subscription that
-    /// [continues after deletions](SubscribeOptions::continue_after_deletions). A write that raced the
-    /// deletion may still follow.
+    /// [continues after deletions](SubscribeOptions::continue_after_deletions).
     pub deleted: Vec<StreamId>,
 }
 
