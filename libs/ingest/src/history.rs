@@ -1,23 +1,26 @@
 //! The facts about a capture's source that outgrow its position, in the stream `ingest/SOURCE/__history`.
 //!
 //! A fact is appended in the commit of a position, and never changes. The stream is created for the first.
-//! Its retention policy drops the oldest facts. All that they could have said is then assumed.
+//!
+//! A run that finds too many facts *compacts* them: it appends a summary of the oldest, which assumes all that
+//! they could have said, and a copy of the others. Then it trims the rest. Release 0.3.0 reads that correctly.
 
 use anyhow::{Context, Result};
 use client::Transaction;
 use client::async_client::Client;
 use common::record::Record;
-use common::retention::Policy;
 use common::{Code, Refusal, StreamId, Version};
 use serde::{Deserialize, Serialize};
 
-use crate::position::{Gap, position_stream};
+use crate::position::{FORGOTTEN, Gap, position_stream};
 use crate::retry::{client_code, retry};
-use crate::streams::{ensure_internal, scan, trimmed_through};
+use crate::streams::{ensure_internal, scan};
 
 const FORMAT: u32 = 1;
-/// Room for about 50,000 facts.
-const POLICY: Policy = Policy { age_ms: 0, bytes: 8 << 20 };
+/// With more facts of one kind, the history is compacted.
+const FACTS_MAX: usize = 50_000;
+/// Of each kind, or as many as fit one transaction.
+const KEPT_COUNT: usize = 20_000;
 pub(crate) const HISTORY_SUFFIX: &str = "/__history";
 
 /// The versions after the first, through the second.
@@ -31,13 +34,34 @@ pub(crate) enum Fact {
     Idle(Period),
 }
 
-/// The stored facts, the gaps in order.
+/// The stored facts, each kind in order.
 #[derive(Default)]
 pub(crate) struct Recorded {
     pub(crate) gaps: Vec<Gap>,
     pub(crate) idle: Vec<Period>,
-    /// The facts that were written through this version are gone.
-    pub(crate) trimmed_through: Version,
+}
+
+impl Recorded {
+    fn add(&mut self, fact: Fact) {
+        match fact {
+            Fact::Gap(gap @ (FORGOTTEN, _)) => *self = Self { gaps: vec![gap], idle: Vec::new() },
+            Fact::Gap(gap) => self.gaps.push(gap),
+            Fact::Idle(period) => self.idle.push(period),
+        }
+    }
+
+    /// The facts that replace these. The first is the summary of the gaps.
+    fn compacted(&self, kept_count: usize) -> Vec<Fact> {
+        let old_count = |count: usize| count.saturating_sub(kept_count);
+        let summary_count = usize::from(self.gaps.first().is_some_and(|gap| gap.0 == FORGOTTEN));
+        let (old_gaps, gaps) = self.gaps.split_at(old_count(self.gaps.len()).max(summary_count));
+        let (old_idle, idle) = self.idle.split_at(old_count(self.idle.len()));
+        let summary = (FORGOTTEN, old_gaps.last().map_or(FORGOTTEN, |(_, to)| *to));
+        let idle =
+            old_idle.last().map(|(_, end)| (0, *end)).into_iter().chain(idle.iter().copied());
+        let gaps = [summary].into_iter().chain(gaps.iter().copied());
+        gaps.map(Fact::Gap).chain(idle.map(Fact::Idle)).collect()
+    }
 }
 
 pub(crate) struct History<'a> {
@@ -73,6 +97,21 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Compacts the history if that is due. `claim` makes a commit fail if another run has begun. A failure
+    /// only leaves the history longer.
+    pub(crate) async fn compact(&mut self, recorded: &Recorded, claim: &Transaction) {
+        if recorded.gaps.len().max(recorded.idle.len()) <= FACTS_MAX {
+            return;
+        }
+        let mut kept_count = KEPT_COUNT;
+        while let Err(error) = self.replace(recorded.compacted(kept_count), claim.clone()).await {
+            if client_code(&error) != Some(Code::TransactionTooLarge) || kept_count == 0 {
+                return tracing::warn!("cannot compact {}: {error:#}", self.name);
+            }
+            kept_count /= 2;
+        }
+    }
+
     pub(crate) fn add(&mut self, facts: impl IntoIterator<Item = Fact>) {
         self.unwritten.extend(facts);
     }
@@ -82,7 +121,7 @@ impl<'a> History<'a> {
         for fact in std::mem::take(&mut self.unwritten) {
             let stream = match self.stream {
                 Some(stream) => stream,
-                None => match self.ensure_stream().await {
+                None => match ensure_internal(self.client, &self.name).await {
                     Err(error) if self.is_unavailable(&error) => return Ok(()),
                     ensured => *self.stream.insert(ensured?),
                 },
@@ -94,10 +133,12 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    async fn ensure_stream(&self) -> Result<StreamId> {
-        let stream = ensure_internal(self.client, &self.name).await?;
-        retry(|| async { Ok(self.client.handle().set_policy(stream, POLICY).await?) }).await?;
-        Ok(stream)
+    async fn replace(&mut self, facts: Vec<Fact>, mut commit: Transaction) -> Result<()> {
+        self.add(facts);
+        self.write_into(&mut commit).await?;
+        let Some(stream) = self.stream else { return Ok(()) };
+        let before = self.client.commit(commit).await?.position.version.minus_saturating(1);
+        Ok(self.client.handle().trim_up_to(stream, before).await?)
     }
 
     async fn read(&self) -> Result<Recorded> {
@@ -105,16 +146,11 @@ impl<'a> History<'a> {
         let Some(stream) = self.client.find_stream(&self.name).await? else { return Ok(recorded) };
         scan(self.client, stream, Version::ZERO, self.client.read_version().await?, |found| {
             if found.record.key == self.key {
-                match decode(&found.record.value)? {
-                    Fact::Gap(gap) => recorded.gaps.push(gap),
-                    Fact::Idle(period) => recorded.idle.push(period),
-                }
+                recorded.add(decode(&found.record.value)?);
             }
             Ok(())
         })
         .await?;
-        recorded.trimmed_through = trimmed_through(self.client, stream).await?;
-        recorded.idle.push((0, recorded.trimmed_through.0));
         Ok(recorded)
     }
 
@@ -149,6 +185,24 @@ fn decode(value: &[u8]) -> Result<Fact, Refusal> {
 mod tests {
     use super::*;
     use crate::lsn::Lsn;
+
+    #[test]
+    fn compaction_assumes_what_it_drops_and_keeps_an_earlier_summary() {
+        let read = |facts: Vec<Fact>| {
+            let mut recorded = Recorded::default();
+            facts.into_iter().for_each(|fact| recorded.add(fact));
+            recorded
+        };
+        let gaps =
+            |count| Vec::from_iter((1..=count).map(|n| Fact::Gap((Lsn(2 * n), Lsn(2 * n + 1)))));
+        let once = read(gaps(5)).compacted(2);
+        assert_eq!(once, [&[Fact::Gap((FORGOTTEN, Lsn(7)))], &gaps(5)[3..]].concat());
+
+        // The trim after the first one has failed.
+        let idle = Vec::from_iter((1..=5).map(|n| Fact::Idle((2 * n, 2 * n + 1))));
+        let twice = read([gaps(5), once.clone(), idle.clone()].concat()).compacted(3);
+        assert_eq!(twice, [&once, &[Fact::Idle((0, 5))][..], &idle[2..]].concat());
+    }
 
     #[test]
     fn format_1_is_stable_and_a_newer_one_is_refused() {

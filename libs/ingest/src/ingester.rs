@@ -174,11 +174,17 @@ impl<'a> Ingester<'a> {
         Ok(())
     }
 
-    pub(crate) async fn submit(&mut self, mut transaction: Transaction, position: Position) {
+    /// Makes the transaction fail if another ingester has claimed the source.
+    pub(crate) fn as_owner(&self, mut transaction: Transaction) -> Transaction {
         transaction
             .read_version(self.owned_through)
             .read_point(&self.source.conflict_key(OWNER_KEY));
         transaction.write_point(&self.source.conflict_key(POSITION_KEY));
+        transaction
+    }
+
+    pub(crate) async fn submit(&mut self, transaction: Transaction, position: Position) {
+        let mut transaction = self.as_owner(transaction);
         // The stored position resolves an unknown outcome, so no idempotency id is needed.
         transaction.at_most_once();
         transaction.put(self.position_stream, POSITION_KEY, position.encode());

@@ -80,10 +80,6 @@ impl Sources {
         Ok(sources)
     }
 
-    pub(crate) const fn own_creation(&self) -> Version {
-        Version(self.own.0)
-    }
-
     /// The time since this source's last commit, if another one has run in it.
     pub(crate) fn idle_before_run(&self) -> Option<Period> {
         let has_run = |other: &OtherSource| other.active.1 > self.own.1;

@@ -17,7 +17,7 @@ use crate::ingester::{Ingester, Source};
 use crate::layout::KeyLayout;
 use crate::overlap::OverlapCheck;
 use crate::pipeline::Pipeline;
-use crate::position::{FORGOTTEN, Gap, Position};
+use crate::position::{Gap, Position};
 use crate::retry::retry;
 use crate::sources::Sources;
 use crate::streams::{first_row, fold_retained, last_row, warn_of_renaming};
@@ -67,13 +67,10 @@ impl<'a, F: FnMut(Duration)> Writer<'a, F> {
     /// Learns what this and other sources have stored before. Returns the gaps that precede the position's.
     pub(crate) async fn load_history(&mut self, allows_overlap: bool) -> Result<Vec<Gap>> {
         let (own, stored_at) = self.pipeline.ingester.stored_in();
-        let Recorded { mut gaps, idle, trimmed_through } = self.history.load().await?;
+        let recorded = self.history.load().await?;
+        self.history.compact(&recorded, &self.pipeline.ingester.as_owner(Transaction::new())).await;
+        let Recorded { gaps, idle } = recorded;
         let sources = retry(|| Sources::load(self.client, own, stored_at, &idle)).await?;
-        if trimmed_through > sources.own_creation()
-            && let Some(&(first, _)) = gaps.first().or(self.stored().gaps.first())
-        {
-            gaps.insert(0, (FORGOTTEN, first));
-        }
         self.history.add(sources.idle_before_run().map(Fact::Idle));
         self.overlap = (!allows_overlap).then(|| OverlapCheck::new(sources));
         Ok(gaps)

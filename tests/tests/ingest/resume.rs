@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use client::Transaction;
+use common::Version;
 use millrace::ingest::{ensure_stream, position_stream};
 use tests::run;
 
@@ -142,16 +144,30 @@ fn a_file_that_was_left_out_is_refused_after_any_number_of_others() {
 }
 
 #[test]
-fn input_that_precedes_a_trimmed_history_is_refused_and_later_input_is_not() {
+fn input_that_precedes_a_compacted_history_is_refused_and_later_input_is_not() {
     let harness = Harness::start();
     let files = Vec::from_iter((1..=31).map(|n| harness.file(&format!("{n}.jsonl"), capture([n]))));
     assert_committed(harness.ingest("s", &[&files[..1], &files[2..20]].concat()), 19);
-    harness.with_client(async |client| {
+    let history = harness.with_client(async |client| {
         let history = client.find_stream("ingest/s/__history").await.unwrap().unwrap();
-        assert_eq!(client.handle().retention(history).await.unwrap().policy.bytes, 8 << 20);
-        client.handle().trim_up_to(history, client.read_version().await.unwrap()).await.unwrap();
+        let mut pull = client.pull([history], Version::ZERO).await.unwrap();
+        let stored = pull.next_until(client.read_version().await.unwrap()).await.unwrap();
+        let last = stored.batches.last().unwrap().records().unwrap().pop().unwrap().record;
+        let mut more_files = Transaction::new();
+        more_files.write_point(b"history");
+        for _ in 0..2000 {
+            more_files.record(history, &last);
+        }
+        for _ in 0..25 {
+            client.commit(more_files.clone()).await.unwrap();
+        }
+        history
     });
     assert_committed(harness.ingest("s", &files[11..30]), 10);
+    let state = harness
+        .with_client(async |client| client.describe_streams(vec![history]).await.unwrap()[0]);
+    // The summary, what fits this node's transactions, and the new files.
+    assert_eq!(state.next_offset.0 - state.first_offset.0, 1 + 2500 + 10);
     assert_refused(harness.ingest("s", &files[1..]), 1, "no longer knows");
     assert_committed(harness.ingest("s", &files[11..]), 1);
 }
