@@ -14,7 +14,12 @@ use crate::durability::model::{ALL, BULK, Model};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/archive");
 const BUDGET_BYTES: u64 = 512 << 10;
 const OPTIONS: &[&str] = &["--archive=history", "--disk-budget=512KiB", "--archive-interval=200ms"];
-const KNOBS: &[&str] = &["tail_bytes_max=65_536", "condense_ms=20", "id_life_versions=5_000_000"];
+const KNOBS: &[&str] = &[
+    "tail_bytes_max=65_536",
+    "condense_ms=20",
+    "id_life_versions=5_000_000",
+    "journal_trims_min=1",
+];
 
 #[test]
 fn the_first_stored_archive_opens() {
@@ -29,6 +34,16 @@ fn the_stored_archive_of_release_0_3_opens() {
 #[test]
 fn the_stored_archive_of_format_2_opens() {
     read_continue_and_restore("archive2");
+}
+
+#[test]
+fn the_stored_log_with_evictions_in_meta_format_6_opens() {
+    let data = extract(&Path::new(FIXTURES).join("archive2-meta6.tar.zst"));
+    let nodes = Deployment::restore(1, data.path());
+    let formats =
+        ["meta-0", "meta-1"].map(|slot| fs::read(nodes.directory(1).join("log").join(slot)).unwrap()[8]);
+    assert_eq!(formats, [6, 6]);
+    read_continue_and_restore("archive2-meta6");
 }
 
 fn read_continue_and_restore(name: &str) {
