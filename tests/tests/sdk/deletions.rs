@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::{join, try_join_all};
-use millrace_client::{Start, Stream, SubscribeOptions, Subscription};
+use common::internal::Selector;
+use futures_util::future::{join, join_all, try_join_all};
+use millrace_client::{Start, Stream, SubscribeOptions, Subscription, Version};
 use serde_json::json;
 use tests::eventually;
 
@@ -125,6 +126,75 @@ fn a_consumer_of_a_recreated_stream_learns_of_the_records_that_it_missed() {
         db.delete(&new).await.unwrap();
         until_purged(node, &new).await;
         db.subscribe("behind", &[&db.stream("s").await.unwrap()], Start::Oldest).await.unwrap();
+    });
+}
+
+#[test]
+fn a_loss_is_reported_after_the_record_of_its_cursor_has_expired() {
+    with_node(async |node, db| {
+        let old = db.stream("s").await.unwrap();
+        let read = db.append(&old, "read").await.unwrap().version;
+        db.append(&old, "unread").await.unwrap();
+        db.mark_applied("c", &[&old], read).await.unwrap();
+        db.delete(&old).await.unwrap();
+        until_purged(node, &old).await;
+        let client = node.client().await;
+        for ids in Vec::from_iter(100_000..108_192).chunks(512) {
+            let name = |id| format!("__last_cursor/{id}.{0}.{0}/c", read.0 + 1);
+            let create = ids.iter().map(|id| client.handle().ensure_internal(name(id)));
+            try_join_all(create).await.unwrap();
+        }
+        let other = db.stream("other").await.unwrap();
+        db.mark_applied("d", &[&other], read).await.unwrap();
+        db.delete(&other).await.unwrap();
+        until_purged(node, &other).await;
+        let record = format!("__last_cursor/{}.{1}.{1}/c", old.id().0, read.0);
+        assert_eq!(client.find_stream(&record).await.unwrap(), None);
+
+        let new = db.stream("s").await.unwrap();
+        assert_eq!(code(db.subscribe("c", &[&new], Start::Oldest).await), Code::UnknownStream);
+        db.subscribe("d", &[&new], Start::Oldest).await.unwrap();
+    });
+}
+
+#[test]
+fn a_listed_subscription_of_the_same_name_does_not_hide_a_loss_under_the_prefix() {
+    with_node(async |node, db| {
+        let [live, lost] =
+            [db.stream("order-1").await, db.stream("order-2").await].map(Result::unwrap);
+        drop(subscribe(&db).await.unwrap());
+        db.append(&lost, "unread").await.unwrap();
+        db.delete(&lost).await.unwrap();
+        until_purged(node, &lost).await;
+        let version = db.append(&live, "read").await.unwrap().version;
+        drop(db.subscribe("p", &[&live], Start::After(version)).await.unwrap());
+        assert_eq!(code(subscribe(&db).await), Code::UnknownStream);
+    });
+}
+
+#[test]
+fn no_write_follows_the_deletion_of_its_stream() {
+    with_node(async |node, db| {
+        let client = node.client().await;
+        for round in 0..20 {
+            let stream = db.stream(&format!("order-{round}")).await.unwrap();
+            let write = async |_| {
+                let mut last = Version::ZERO;
+                loop {
+                    match db.append(&stream, "x").await {
+                        Ok(committed) => last = committed.version,
+                        Err(error) if error.code() == Code::UnknownStream => return last,
+                        Err(error) => panic!("{error}"),
+                    }
+                }
+            };
+            let (lasts, deleted) = join(join_all((0..64).map(write)), db.delete(&stream)).await;
+            deleted.unwrap();
+            let last = lasts.into_iter().max().unwrap();
+            let selector = Selector::DeletedAfter(stream.name().into(), last.minus_saturating(1));
+            let later = client.handle().look_up(vec![selector]).await.unwrap();
+            assert!(later.is_deleted(stream.id()), "{} is written at {last}", stream.name());
+        }
     });
 }
 

@@ -10,6 +10,7 @@ use crate::retention::Retention;
 use crate::{StreamId, Version};
 
 pub(super) const PREFIX: &str = "__last_cursor/";
+const ANY_STREAM: StreamId = StreamId(u64::MAX);
 
 /// A consumer's cursor on a deleted stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,12 +34,31 @@ impl LastCursor {
         name.chars().take(NAME_BYTES_MAX).collect()
     }
 
-    fn parse(name: &str) -> Option<Self> {
-        let (numbers, _) = name.strip_prefix(PREFIX)?.split_once('/')?;
+    /// Whether it stands for several cursors whose records have expired, on any streams.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_summary(self) -> bool {
+        self.stream.0 == ANY_STREAM.0
+    }
+
+    /// The summary of two cursors. Its name has no more room for the consumer than that of the earlier one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summarize(self, other: Self) -> Self {
+        Self {
+            stream: ANY_STREAM,
+            checkpoint: self.checkpoint.min(other.checkpoint),
+            highest: self.highest.max(other.highest),
+        }
+    }
+
+    /// Also returns as much of the consumer's name as fits.
+    fn parse(name: &str) -> Option<(Self, &str)> {
+        let (numbers, consumer) = name.strip_prefix(PREFIX)?.split_once('/')?;
         let mut numbers = numbers.split('.');
         let mut next = || numbers.next()?.parse().ok();
         let stream = StreamId(next()?);
-        Some(Self { stream, checkpoint: Version(next()?), highest: Version(next()?) })
+        Some((Self { stream, checkpoint: Version(next()?), highest: Version(next()?) }, consumer))
     }
 }
 
@@ -83,18 +103,19 @@ impl Catalog {
         remaining
     }
 
-    /// The streams that record cursors, each with as much of its consumer's name as fits.
+    /// The streams that record cursors, each with as much of its consumer's name as fits, and its cursor.
     #[doc(hidden)]
-    pub fn last_cursor_streams(&self) -> impl Iterator<Item = (&str, StreamId)> {
+    pub fn last_cursor_streams(&self) -> impl Iterator<Item = (StreamId, &str, LastCursor)> {
         self.with_prefix(PREFIX).filter_map(|(name, _)| {
-            Some((name[PREFIX.len()..].split_once('/')?.1, self.find_internal(name)?))
+            let (cursor, consumer) = LastCursor::parse(name)?;
+            Some((self.find_internal(name)?, consumer, cursor))
         })
     }
 
     /// The cursors of `consumer` that purges have recorded.
     pub fn recorded_cursors(&self, consumer: &str) -> impl Iterator<Item = LastCursor> {
         self.with_prefix(PREFIX).filter_map(move |(name, _)| {
-            let cursor = LastCursor::parse(name)?;
+            let (cursor, _) = LastCursor::parse(name)?;
             (cursor.name(consumer) == *name && self.find_internal(name).is_some()).then_some(cursor)
         })
     }

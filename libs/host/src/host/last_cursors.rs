@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use client::Client;
 use client::internal::last_cursors_catalog;
-use common::catalog::{Catalog, DELETIONS_MAX};
+use common::catalog::{Catalog, DELETIONS_MAX, LastCursor};
 use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 use common::{StreamId, Version};
 
@@ -61,34 +61,56 @@ pub(super) async fn record(
     expire(client).await
 }
 
-/// Deletes the records beyond the limit.
+/// Replaces a consumer's records beyond the limit by one summary, so that no loss goes unnoticed.
 async fn expire(client: &Client) -> Result<()> {
     let catalog = client.handle().look_up(vec![Selector::recorded_cursors()]).await?;
-    for some in excess(&catalog, RECORDED_MAX).chunks(DELETIONS_MAX / 64) {
-        client.handle().delete_internal(some.to_vec()).await?;
+    for (summary, mut replaced) in excess(&catalog, RECORDED_MAX) {
+        let kept = client.handle().ensure_internal(summary).await?;
+        replaced.retain(|stream| *stream != kept);
+        for some in replaced.chunks(DELETIONS_MAX / 64) {
+            client.handle().delete_internal(some.to_vec()).await?;
+        }
     }
     Ok(())
 }
 
-/// The consumers with the most records lose their oldest. None loses its last, which may be its position.
-fn excess(catalog: &Catalog, kept_max: usize) -> Vec<StreamId> {
-    let mut recorded = Vec::from_iter(catalog.last_cursor_streams());
-    recorded.sort_unstable_by_key(|(_, stream)| core::cmp::Reverse(*stream));
+/// The names of the summaries, each with the records that it replaces. The consumers with the most records
+/// lose their oldest. None loses its last, which may be its position.
+fn excess(catalog: &Catalog, kept_max: usize) -> Vec<(String, Vec<StreamId>)> {
+    let (summaries, mut recorded): (Vec<_>, Vec<_>) =
+        catalog.last_cursor_streams().partition(|(.., cursor)| cursor.is_summary());
+    recorded.sort_unstable_by_key(|(stream, ..)| core::cmp::Reverse(*stream));
     let mut newer_counts = BTreeMap::<&str, usize>::new();
-    recorded.sort_by_cached_key(|(consumer, _)| {
+    recorded.sort_by_cached_key(|(_, consumer, _)| {
         *newer_counts.entry(consumer).and_modify(|count| *count += 1).or_default()
     });
-    recorded.into_iter().skip(kept_max.max(newer_counts.len())).map(|(_, stream)| stream).collect()
+    let expired = recorded.into_iter().skip(kept_max.max(newer_counts.len()));
+    let mut by_consumer = BTreeMap::<&str, (LastCursor, Vec<StreamId>)>::new();
+    for (stream, consumer, cursor) in expired.chain(summaries) {
+        let (summary, replaced) = by_consumer.entry(consumer).or_insert((cursor, Vec::new()));
+        *summary = summary.summarize(cursor);
+        replaced.push(stream);
+    }
+    let named = by_consumer.into_iter().map(|(name, (summary, all))| (summary.name(name), all));
+    named.filter(|(name, all)| *all != Vec::from_iter(catalog.find(name))).collect()
 }
 
 #[test]
-fn the_oldest_records_of_the_consumer_with_the_most_expire_first() {
+fn the_oldest_records_of_the_consumer_with_the_most_become_a_summary() {
     let mut catalog = Catalog::default();
-    for (id, consumer) in (16..).zip(["a", "b", "c/d", "b", "b"]) {
-        let name = format!("__last_cursor/{id}.1.1/{consumer}");
-        let kind = common::catalog::Kind::Internal;
+    let any = u64::MAX;
+    let records =
+        ["1.1.1/a", "2.5.6/b", "3.1.1/c/d", "4.7.8/b", "5.9.9/b", &format!("{any}.6.7/b")];
+    for (id, record) in (16..).zip(records) {
+        let (name, kind) = (format!("__last_cursor/{record}"), common::catalog::Kind::Internal);
         catalog.apply(&catalog.creation_of_kind(&name, StreamId(id), kind)).unwrap();
     }
-    let expired = |kept_max| Vec::from_iter(excess(&catalog, kept_max).iter().map(|id| id.0));
-    assert_eq!([5, 4, 2].map(expired), [vec![], vec![17], vec![19, 17]]);
+    let summary = |numbers, ids: &[u64]| {
+        let name = format!("__last_cursor/{any}.{numbers}/b");
+        vec![(name, Vec::from_iter(ids.iter().copied().map(StreamId)))]
+    };
+    assert_eq!(
+        [5, 4, 2].map(|kept_max| excess(&catalog, kept_max)),
+        [vec![], summary("5.7", &[17, 21]), summary("5.8", &[19, 17, 21])]
+    );
 }

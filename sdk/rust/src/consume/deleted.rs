@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::LIFE_VERSIONS_MAX;
-use common::catalog::Entry;
+use common::catalog::{Entry, LastCursor};
 use common::internal::Selector;
 
 use super::Start;
@@ -27,7 +27,7 @@ pub(super) async fn check_deleted(
         }
     };
     let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
-    // A stream with records after a version was deleted after it, or so shortly before that a write raced it.
+    // A stream with records after a version was deleted after it, or up to 0.3.0 shortly before.
     let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
     let deleted = db.deleted_after(prefix, after).await?.into_iter();
     let deleted = BTreeMap::from_iter(deleted.map(|(name, id)| (id, name)));
@@ -46,7 +46,11 @@ pub(super) async fn check_deleted(
         (_, position, _) => all_after(position).collect(),
     };
     let mut own = progress.last_cursors.clone();
-    own.retain(|cursor| start == Start::Oldest && deleted.contains_key(&cursor.stream));
+    own.retain(|_| start == Start::Oldest);
+    if let Some(lowest) = summarized_checkpoint(&own) {
+        applied.values_mut().for_each(|position| *position = lowest.min(*position));
+    }
+    own.retain(|cursor| deleted.contains_key(&cursor.stream));
     own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
     applied.extend(own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)));
     check_read(db, &applied, &deleted, (skip_through, latest)).await
@@ -76,13 +80,21 @@ pub(super) async fn check_replaced(
     let names = BTreeMap::from_iter(
         former.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))),
     );
+    let summarized = summarized_checkpoint(&own);
     own.retain(|cursor| names.contains_key(&cursor.stream));
     // To read a later stream of a name, it has accepted the losses in the earlier ones.
     let ascending = BTreeSet::from_iter(own.iter().map(|cursor| cursor.stream));
     let newest = BTreeMap::from_iter(ascending.into_iter().map(|id| (&names[&id], id)));
     own.retain(|cursor| newest[&names[&cursor.stream]] == cursor.stream);
-    let applied = own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)).collect();
+    let unrecorded = names.iter().filter(|(id, name)| newest.get(name) < Some(id));
+    let unrecorded = unrecorded.filter_map(|(id, _)| Some((*id, summarized?)));
+    let applied = unrecorded.chain(own.iter().map(|of| (of.stream, of.checkpoint))).collect();
     check_read(db, &applied, &names, (skip_through, db.latest_version().await?)).await
+}
+
+/// The lowest of the cursors whose records have expired. It may have been on any deleted stream.
+fn summarized_checkpoint(cursors: &[LastCursor]) -> Option<Version> {
+    cursors.iter().filter(|cursor| cursor.is_summary()).map(|cursor| cursor.checkpoint).min()
 }
 
 /// Fails if one of the deleted streams had records after its position in `applied`.

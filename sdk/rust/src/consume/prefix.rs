@@ -72,9 +72,10 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
     let live = Vec::from_iter(live.filter(|of| of.position.is_some()));
     let lowest = live.iter().filter_map(|of| of.position).min();
     let mut last_cursors = last_cursors(cursors).await?;
+    // It is outdated if all others were moved by plain calls, as those of earlier releases.
     if let (Some(position), Some(SubscriptionId { began, .. })) =
         (main.position, main.tags.subscription)
-        && (live.is_empty() || live.iter().any(is_own))
+        && (live.iter().any(is_own) || live.iter().all(|of| of.tags.subscription.is_some()))
     {
         let (applied, lowest) = (lowest_applied([position]), lowest.or(Some(position)));
         last_cursors.retain(|cursor| applied <= Some(cursor.highest));
