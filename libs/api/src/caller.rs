@@ -17,6 +17,11 @@ pub trait Caller: Send + Sync {
         Ok(())
     }
 
+    /// Fails if the consumer's owner has used up its share of cursors.
+    fn admit_cursors(&self, _consumer: &str) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     /// Counts a stored outcome, which may have rows, against the write quota.
     fn count_stored(&self, _bytes: usize) {}
 }

@@ -104,7 +104,8 @@ impl Gateway {
         let options = SubscribeOptions::new()
             .start(start)
             .watermarks(Duration::from_millis(ms.into()))
-            .skip_deleted_through(skipped);
+            .skip_deleted_through(skipped)
+            .refuse_new_cursors(consumer.and_then(|name| caller.admit_cursors(name).err()));
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let options = if request.continue_after_deletions {
             options.continue_after_deletions()

@@ -1,6 +1,6 @@
 //! `millrace cursor`, `stream retain` and `stream locate`: what is kept for whom, and where something is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,10 +8,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
 use client::{CursorStart, NewCursor, Transaction};
+use common::catalog::PREFIX_STREAMS;
 use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::Place;
 use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
+use millrace_client::{Database, Limits};
 use serde_json::{Value, json};
 
 use super::cluster::reused_offsets::check_offset;
@@ -20,6 +22,9 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::text::duration_ms;
 use crate::host::wall;
+
+/// Streams per request; well below the default of `pull_streams_max`.
+const DESCRIBED_MAX: usize = 256;
 
 /// What to do with cursors.
 #[derive(Subcommand, Debug)]
@@ -48,7 +53,8 @@ pub(crate) enum CursorVerb {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Marks all records through a version as consumed.
+    /// Marks all records through a version as consumed. On `__prefix/PREFIX`, it does so for all streams of
+    /// that prefix.
     #[command(
         after_help = "Example:\n  millrace cursor advance orders engine 20000017 --dir ./data"
     )]
@@ -172,7 +178,14 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
             CursorVerb::Advance { stream, name, through, connect } => {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
-                let cursor = client.advance_cursor(id, name, Version(*through)).await?;
+                let mut through = Version(*through);
+                if let Some(prefix) = stream.strip_prefix(PREFIX_STREAMS) {
+                    let db = Database::on_client(connect.open().await?, Limits::default()).await?;
+                    db.advance_prefix(name, &[], prefix, through).await?;
+                    // That only reads the cursor.
+                    through = Version::ZERO;
+                }
+                let cursor = client.advance_cursor(id, name, through).await?;
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
@@ -248,13 +261,17 @@ fn cursor_json(name: &str, cursor: &Cursor, overdue_ms: Option<u64>) -> Value {
 /// Each stream of which anything is said, with what its cursors hold.
 async fn list(client: &Client, output: Output) -> Result<()> {
     let all = client.list_retention().await?;
-    let names = client.list_streams().await?;
+    let names = client.list_streams().await?.into_iter();
+    let names = BTreeMap::from_iter(names.map(|(name, id)| (id, name)));
+    // A deleted stream keeps its floor in the ledger.
+    let all = Vec::from_iter(all.into_iter().filter(|(stream, _)| names.contains_key(stream)));
+    let mut states = Vec::new();
+    for some in all.chunks(DESCRIBED_MAX) {
+        states.extend(client.describe_streams(some.iter().map(|(stream, _)| *stream)).await?);
+    }
     let now = wall();
-    for (stream, retention) in all {
-        // A deleted stream keeps its floor in the ledger.
-        let Some((name, _)) = names.iter().find(|(_, id)| *id == stream) else { continue };
-        let state = client.describe_streams([stream]).await?;
-        let bytes = state.first().map_or(0, |state| state.bytes);
+    for ((stream, retention), state) in all.into_iter().zip(states) {
+        let (name, bytes) = (&names[&stream], state.bytes);
         let cursors: Vec<Value> = retention
             .cursors
             .iter()

@@ -40,8 +40,8 @@ fn the_stored_archive_of_format_2_opens() {
 fn the_stored_log_with_evictions_in_meta_format_6_opens() {
     let data = extract(&Path::new(FIXTURES).join("archive2-meta6.tar.zst"));
     let nodes = Deployment::restore(1, data.path());
-    let formats =
-        ["meta-0", "meta-1"].map(|slot| fs::read(nodes.directory(1).join("log").join(slot)).unwrap()[8]);
+    let formats = ["meta-0", "meta-1"]
+        .map(|slot| fs::read(nodes.directory(1).join("log").join(slot)).unwrap()[8]);
     assert_eq!(formats, [6, 6]);
     read_continue_and_restore("archive2-meta6");
 }

@@ -158,17 +158,69 @@ fn a_loss_is_reported_after_the_record_of_its_cursor_has_expired() {
 }
 
 #[test]
-fn a_listed_subscription_of_the_same_name_does_not_hide_a_loss_under_the_prefix() {
+fn moving_the_live_streams_of_a_prefix_does_not_hide_a_loss_in_a_deleted_one() {
     with_node(async |node, db| {
-        let [live, lost] =
-            [db.stream("order-1").await, db.stream("order-2").await].map(Result::unwrap);
-        drop(subscribe(&db).await.unwrap());
-        db.append(&lost, "unread").await.unwrap();
-        db.delete(&lost).await.unwrap();
-        until_purged(node, &lost).await;
-        let version = db.append(&live, "read").await.unwrap().version;
-        drop(db.subscribe("p", &[&live], Start::After(version)).await.unwrap());
-        assert_eq!(code(subscribe(&db).await), Code::UnknownStream);
+        let cases = ["api", "command", "mark", "list"].map(|way| [(way, false), (way, true)]);
+        for (way, is_purged) in cases.into_iter().flatten() {
+            let name = format!("{way}-{is_purged}");
+            let request = json!({"prefix": format!("{name}."), "consumer": name});
+            let live = db.stream(&format!("{name}.live")).await.unwrap();
+            let lost = db.stream(&format!("{name}.lost")).await.unwrap();
+            pull(node, request.clone());
+            db.advance_cursors(&name, &[&live], db.latest_version().await.unwrap()).await.unwrap();
+            let unread = db.append(&lost, "unread").await.unwrap().version;
+            let version = db.append(&live, "read").await.unwrap().version;
+            db.delete(&lost).await.unwrap();
+            if is_purged {
+                until_purged(node, &lost).await;
+            }
+            match way {
+                "api" => db.advance_cursors(&name, &[&live], version).await.unwrap(),
+                "command" => {
+                    node.cli(&["cursor", "advance", live.name(), &name, &version.0.to_string()]);
+                }
+                "mark" => db.mark_applied(&name, &[&live], version).await.unwrap(),
+                _ => drop(db.subscribe(&name, &[&live], Start::After(version)).await.unwrap()),
+            }
+            assert_eq!(pull(node, request.clone())[0]["error"]["code"], "unknown_stream", "{name}");
+
+            let mut skipping = request.clone();
+            skipping["skip_deleted_through"] = unread.0.into();
+            assert_eq!(pull(node, skipping).pop().unwrap()["done"], true);
+            db.advance_cursors(&name, &[&live], db.latest_version().await.unwrap()).await.unwrap();
+            assert_eq!(pull(node, request).pop().unwrap()["done"], true, "{name}");
+        }
+    });
+}
+
+#[test]
+fn a_pull_of_the_same_name_does_not_skip_a_stream_that_the_prefix_has_not_seen() {
+    with_node(async |node, db| {
+        let request = json!({"prefix": "d.", "consumer": "c"});
+        let start = pull(node, request.clone()).pop().unwrap()["version"].take();
+        call(node, "advance-cursor", json!({"consumer": "c", "prefix": "d.", "version": start}));
+        let mut last = Version::ZERO;
+        for name in ["d.1", "d.2", "d.3"] {
+            last = db.append(&db.stream(name).await.unwrap(), name).await.unwrap().version;
+        }
+        pull(node, json!({"streams": ["d.1"], "consumer": "c", "newest": true}));
+        pull(node, json!({"streams": ["d.2"], "consumer": "c", "after": last.0}));
+        pull(node, json!({"prefix": "d.3", "consumer": "c", "after": last.0}));
+        assert_eq!(api::values(&pull(node, request.clone())), ["d.1", "d.2", "d.3"]);
+        node.cli(&["cursor", "advance", "__prefix/d.", "c", &last.0.to_string()]);
+        assert_eq!(api::values(&pull(node, request)), [""; 0]);
+    });
+}
+
+#[test]
+fn a_consumer_beyond_its_share_resumes_but_gets_no_new_cursor() {
+    with_node(async |_, db| {
+        let stream = db.stream("s").await.unwrap();
+        db.subscribe("old", &[&stream], Start::Oldest).await.unwrap();
+        let refusal = common::Refusal::new(Code::LimitExceeded, "full");
+        let options = SubscribeOptions::new().refuse_new_cursors(Some(refusal));
+        db.subscribe_with("old", &[&stream], options.clone()).await.unwrap();
+        assert_eq!(code(db.subscribe_with("new", &[&stream], options).await), Code::LimitExceeded);
     });
 }
 

@@ -19,6 +19,8 @@ use crate::{StreamId, Version};
 
 const PURGED_HEADER: &str = "millrace.purged";
 const AFTER_TRIM_HEADER: &str = "millrace.after_trim";
+/// A big-endian version.
+const ACCEPTED_HEADER: &str = "millrace.accepted";
 /// Big-endian: flags 1 | main 8 | selection 8 | began 8.
 const SUBSCRIPTION_HEADER: &str = "millrace.subscription";
 const SUBSCRIPTION_BYTES: usize = 25;
@@ -34,6 +36,9 @@ pub struct CursorTags {
     pub subscription: Option<SubscriptionId>,
     /// It is at least at that subscription's main cursor.
     pub inherits: bool,
+    /// Of a prefix's main cursor: its last reader was opened without the records of deleted streams through
+    /// this version, so a checkpoint may pass them.
+    pub accepted_through: Version,
 }
 
 /// Tells the subscriptions of one consumer apart. It outlasts a restart.
@@ -54,8 +59,12 @@ impl CursorTags {
     #[must_use]
     pub fn from_record(record: &Record) -> Self {
         let header = |wanted| Some(&record.headers.iter().find(|(name, _)| name == wanted)?.1[..]);
-        let mut tags =
-            Self { is_after_trim: header(AFTER_TRIM_HEADER).is_some(), ..Self::default() };
+        let accepted = header(ACCEPTED_HEADER).and_then(|mut value| value.try_get_u64().ok());
+        let mut tags = Self {
+            is_after_trim: header(AFTER_TRIM_HEADER).is_some(),
+            accepted_through: Version(accepted.unwrap_or(0)),
+            ..Self::default()
+        };
         if let Some(mut value) =
             header(SUBSCRIPTION_HEADER).filter(|of| of.len() == SUBSCRIPTION_BYTES)
         {
@@ -83,6 +92,10 @@ impl CursorTags {
             [main.0, selection, began.0].into_iter().for_each(|number| value.put_u64(number));
             record.headers.push((SUBSCRIPTION_HEADER.into(), value.into()));
         }
+        if self.accepted_through > Version::ZERO {
+            let value = self.accepted_through.0.to_be_bytes().to_vec();
+            record.headers.push((ACCEPTED_HEADER.into(), value.into()));
+        }
         record
     }
 }
@@ -104,10 +117,19 @@ pub fn is_last_floor(record: &Record) -> bool {
 fn the_headers_are_frozen() {
     let id =
         SubscriptionId { main: StreamId(17), has_prefix: true, selection: 2, began: Version(3) };
-    let tags = CursorTags { is_after_trim: true, subscription: Some(id), inherits: true };
+    let tags = CursorTags {
+        is_after_trim: true,
+        subscription: Some(id),
+        inherits: true,
+        accepted_through: Version(4),
+    };
     let mut record = tags.add_to(Record::append(""));
     let value = b"\x03\0\0\0\0\0\0\0\x11\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03";
-    let expected = [("millrace.after_trim", &b""[..]), ("millrace.subscription", value)];
+    let expected = [
+        ("millrace.after_trim", &b""[..]),
+        ("millrace.subscription", value),
+        ("millrace.accepted", b"\0\0\0\0\0\0\0\x04"),
+    ];
     assert_eq!(record.headers, expected.map(|(name, value)| (name.into(), value.into())));
     assert_eq!(CursorTags::from_record(&record), tags);
     assert_eq!(last_floor(Record::append("")).headers, [("millrace.purged".into(), "".into())]);

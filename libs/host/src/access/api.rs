@@ -119,6 +119,10 @@ impl api::Caller for Login {
         }
     }
 
+    fn admit_cursors(&self, consumer: &str) -> Result<(), Refusal> {
+        self.access.admit_cursors(|| [consumer.to_owned()].into())
+    }
+
     fn count_stored(&self, bytes: usize) {
         self.account.charge(Direction::Write, bytes as u64);
     }

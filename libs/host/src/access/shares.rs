@@ -49,8 +49,10 @@ impl Access {
         let Some((count, name)) = fullest.filter(|(count, _)| *count >= shares.free_count) else {
             return Ok(());
         };
+        let owner = self.owner(Named::Cursor, &name).unwrap_or_else(|| "nobody".to_owned());
         let detail = format!(
-            "the owner of the name {name:?} has {count} cursors, and only {} of {CURSORS_MAX} are free",
+            "cannot create the cursor {name:?}: its owner {owner:?} has {count} cursors, and may have only \
+             as many as are free, which is {}. Drop some; see `millrace cursor list`",
             shares.free_count
         );
         Err(Refusal::new(Code::LimitExceeded, detail))

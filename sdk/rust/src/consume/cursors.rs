@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use client::Error;
+use common::Refusal;
 use common::catalog::check_name;
 use common::internal::SubscriptionId;
 
@@ -30,6 +31,10 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     /// With [`OnDeletion::Continue`], a change leaves out the deleted streams.
     pub(super) on_deletion: OnDeletion,
+    /// Replaces the main cursor's [tag](common::internal::CursorTags::accepted_through).
+    pub(super) accepted_through: Option<Version>,
+    /// Set if no cursor may be created.
+    pub(super) refusal_of_new: Option<Refusal>,
     /// Empty for a reader without cursors, whose starts are only checked.
     name: String,
     streams: Arc<Mutex<BTreeSet<StreamId>>>,
@@ -57,6 +62,8 @@ impl Cursors {
         Self {
             db: db.clone(),
             on_deletion: OnDeletion::Fail,
+            accepted_through: None,
+            refusal_of_new: None,
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
             subscription: None,

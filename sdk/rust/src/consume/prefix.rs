@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
-use common::catalog::{Entry, Kind, LastCursor, NAME_BYTES_MAX, PREFIX_STREAMS, is_under_prefix};
+use common::catalog::{Entry, Kind, LastCursor, PREFIX_STREAMS, is_under_prefix};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
-use crate::{Code, Database, Result, Stream, StreamId, Version};
+use super::follower::Starts;
+use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
 /// With more cursors left, `unsubscribe` does not check whether all their streams are deleted.
 const REMAINING_CHECKED_MAX: usize = 1024;
@@ -29,8 +30,10 @@ pub(super) struct Progress {
     pub(super) last_cursors: Vec<LastCursor>,
     /// Its lowest cursor. A stream without one must have lost nothing since.
     pub(super) lowest: Option<Version>,
-    /// Where its main cursor belongs, if that is missing or outdated.
+    /// Where its main cursor belongs, if that is missing.
     pub(super) main: Option<Version>,
+    /// See [`covering_positions`].
+    pub(super) covered: Starts,
 }
 
 /// The stream that stands for `prefix`. Without one, a subscription keeps the limits of earlier releases.
@@ -72,14 +75,18 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
     let live = Vec::from_iter(live.filter(|of| of.position.is_some()));
     let lowest = live.iter().filter_map(|of| of.position).min();
     let mut last_cursors = last_cursors(cursors).await?;
-    // It is outdated if all others were moved by plain calls, as those of earlier releases.
     if let (Some(position), Some(SubscriptionId { began, .. })) =
         (main.position, main.tags.subscription)
-        && (live.iter().any(is_own) || live.iter().all(|of| of.tags.subscription.is_some()))
     {
         let (applied, lowest) = (lowest_applied([position]), lowest.or(Some(position)));
         last_cursors.retain(|cursor| applied <= Some(cursor.highest));
-        return Ok(Progress { applied, began: Some(began), last_cursors, lowest, main: None });
+        return Ok(Progress {
+            applied,
+            began: Some(began),
+            last_cursors,
+            lowest,
+            ..Progress::default()
+        });
     }
     let checkpoints = live.iter().filter_map(|of| of.checkpoint());
     let mut deleted = BTreeSet::new();
@@ -97,7 +104,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
         .or_else(|| lowest_applied(last_cursors.iter().map(|cursor| cursor.checkpoint)));
     let main = checkpoints.min().or(applied);
     last_cursors.retain(|cursor| applied <= Some(cursor.highest));
-    Ok(Progress { applied, began: None, last_cursors, lowest: lowest.or(applied), main })
+    Ok(Progress { applied, last_cursors, lowest: lowest.or(applied), main, ..Progress::default() })
 }
 
 /// Drops the main cursor of each prefix of `streams` under which the consumer has no cursor left.
@@ -129,17 +136,34 @@ pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -
     Ok(())
 }
 
-/// Whether the consumer has a position under a prefix of the live stream's name.
-pub(super) async fn covers(cursors: &Cursors, stream: StreamId) -> Result<bool> {
-    let catalog = cursors.db.look_up(vec![Selector::Id(stream)]).await?;
-    let Some(name) = catalog.name(stream) else { return Ok(false) };
-    let full = format!("{PREFIX_STREAMS}{name}");
-    let lengths = PREFIX_STREAMS.len()..=full.len().min(NAME_BYTES_MAX);
-    let names = Vec::from_iter(lengths.filter_map(|length| full.get(..length)));
-    let selectors = names.iter().map(|name| Selector::Name((*name).to_owned())).collect();
-    let catalog = cursors.db.look_up(selectors).await?;
-    let mains = Vec::from_iter(names.into_iter().filter_map(|name| catalog.find(name)));
-    Ok(cursors.stored_of(&mains).await?.values().any(|main| main.position.is_some()))
+/// For each of the streams that has one, the consumer's lowest position under another prefix of its name.
+/// That stands for its cursor until the subscription has seen the stream.
+pub(super) async fn covering_positions(cursors: &Cursors, streams: &[&Stream]) -> Result<Starts> {
+    let catalog = cursors.db.look_up(vec![Selector::Prefix(PREFIX_STREAMS.to_owned())]).await?;
+    let mains = catalog.with_prefix(PREFIX_STREAMS).filter_map(|(name, id)| {
+        (Some(id) != cursors.prefix_stream()).then_some((id, name.strip_prefix(PREFIX_STREAMS)?))
+    });
+    let mains = BTreeMap::from_iter(mains);
+    let mut covered = Starts::new();
+    if mains.is_empty() {
+        return Ok(covered);
+    }
+    for (main, stored) in cursors.stored_of(&Vec::from_iter(mains.keys().copied())).await? {
+        let Some((prefix, position)) = mains.get(&main).zip(stored.position) else { continue };
+        for stream in streams.iter().filter(|of| is_under_prefix(of.name(), of.kind, prefix)) {
+            let lowest = covered.entry(stream.id).or_insert(position);
+            *lowest = position.min(*lowest);
+        }
+    }
+    Ok(covered)
+}
+
+/// The prefix for which a main cursor's stream stands.
+pub(super) async fn prefix_of(db: &Database, main: StreamId) -> Result<String> {
+    let catalog = db.look_up(vec![Selector::Id(main)]).await?;
+    let prefix = catalog.name(main).and_then(|name| name.strip_prefix(PREFIX_STREAMS));
+    let unknown = || Error::new(Code::UnknownStream, format!("{main} stands for no prefix"));
+    prefix.map(str::to_owned).ok_or_else(unknown)
 }
 
 /// The name of the stream that `entry` adds to a subscription by `prefix`, if any.

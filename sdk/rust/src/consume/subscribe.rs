@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::Refusal;
 use common::catalog::check_name;
 use common::internal::SubscriptionId;
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,6 +30,7 @@ pub struct SubscribeOptions {
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
+    refusal_of_new: Option<Refusal>,
 }
 
 /// What a start after a version does to cursors before that version.
@@ -98,8 +100,14 @@ impl Database {
         options: SubscribeOptions,
         earlier: EarlierCursors,
     ) -> Result<(Subscription, Vec<u64>)> {
-        let SubscribeOptions { start, prefix, watermarks, skip_deleted_through, on_deletion } =
-            options;
+        let SubscribeOptions {
+            start,
+            prefix,
+            watermarks,
+            skip_deleted_through,
+            on_deletion,
+            refusal_of_new,
+        } = options;
         let given = start.given();
         if prefix.is_some() && start == Start::Newest {
             let detail = "a prefix cannot start at the newest version, because a restart would skip the \
@@ -148,7 +156,9 @@ impl Database {
             }
             None => Cursors::unnamed(self, ids),
         };
-        let cursors = cursors.with_deletions(on_deletion);
+        let mut cursors = cursors.with_deletions(on_deletion);
+        cursors.accepted_through = listed_at.map(|now| given.max(skip_deleted_through).min(now));
+        cursors.refusal_of_new = refusal_of_new;
         let cursors =
             if earlier == EarlierCursors::Advance { cursors.exclusive() } else { cursors };
         cursors.check_count(0)?;
@@ -161,6 +171,11 @@ impl Database {
         if let Some(prefix) = &prefix {
             progress = prefix::progress(&cursors, prefix).await?;
             check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
+        }
+        let skips =
+            start == Start::Newest || (given > Version::ZERO && earlier == EarlierCursors::Keep);
+        if skips && consumer.is_some() {
+            progress.covered = prefix::covering_positions(&cursors, &all).await?;
         }
         let mut positions =
             open_cursors(&cursors, start, earlier, latest, &matching, &progress).await?;
@@ -221,6 +236,12 @@ impl SubscribeOptions {
         Self { on_deletion: OnDeletion::Continue, ..self }
     }
 
+    /// Fails with this instead of creating a cursor.
+    #[doc(hidden)]
+    pub fn refuse_new_cursors(self, refusal: Option<Refusal>) -> Self {
+        Self { refusal_of_new: refusal, ..self }
+    }
+
     /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.
     /// It has the previous batch's commit time.
     pub fn watermarks(self, interval: Duration) -> Self {
@@ -244,6 +265,7 @@ async fn open_cursors(
         let opened =
             cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, .. }| {
                 let is_main = Some(id) == cursors.prefix_stream();
+                let position = position.or(progress.covered.get(&id).copied());
                 match (start, progress.main.filter(|_| is_main).or(position)) {
                     (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
                         let moved = |of: SnapshotCursor| match earlier {

@@ -8,6 +8,7 @@ use client::PullFrom;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::cursors::Cursors;
+use super::prefix::covering_positions;
 use super::{Batch, Pull};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version, lock};
 
@@ -97,7 +98,7 @@ impl Database {
         let cursors = self.cursors(consumer, streams)?;
         let applied = async {
             loop {
-                match self.wait_for_checkpoint(&cursors, version).await {
+                match self.wait_for_checkpoint(&cursors, streams, version).await {
                     // The cursor has moved on since it was read.
                     Err(error) if error.code() == Code::Trimmed => {}
                     result => return result,
@@ -108,20 +109,25 @@ impl Database {
         self.until(self.deadline(self.0.limits.timeout), &awaited, applied).await?
     }
 
-    async fn wait_for_checkpoint(&self, cursors: &Cursors, version: Version) -> Result<()> {
+    async fn wait_for_checkpoint(
+        &self,
+        cursors: &Cursors,
+        streams: &[&Stream],
+        version: Version,
+    ) -> Result<()> {
         let from = PullFrom::after(vec![StreamId::RETENTION], self.latest_version().await?);
         let mut changes = self.0.session.reader(from).await?;
-        while self.lags(cursors, version).await? {
+        while self.lags(cursors, streams, version).await? {
             changes.next(Version::ZERO).await?;
         }
         Ok(())
     }
 
     /// A cursor below `version` does not lag if its stream has no record in between.
-    async fn lags(&self, cursors: &Cursors, version: Version) -> Result<bool> {
+    async fn lags(&self, cursors: &Cursors, streams: &[&Stream], version: Version) -> Result<bool> {
         for (stream, stored) in cursors.stored().await? {
             let Some(through) = stored.position else {
-                let will_read = super::prefix::covers(cursors, stream).await?;
+                let will_read = covering_positions(cursors, streams).await?.contains_key(&stream);
                 return if will_read { Ok(true) } else { Err(cursors.unknown(stream).into()) };
             };
             if stored.snapshot.is_some() {

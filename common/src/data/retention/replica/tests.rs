@@ -19,7 +19,7 @@ fn a_cursor_inherits_while_its_record_and_the_main_one_name_the_same_subscriptio
             began: Version(began),
         }),
         inherits,
-        is_after_trim: false,
+        ..CursorTags::default()
     };
     let put = |stream, name, through, tags: CursorTags| {
         tags.add_to(Change::cursor(stream, name, cursor(through)).to_record())
@@ -120,7 +120,7 @@ fn excerpts_counts_and_changes_agree_with_the_whole_ledger() {
         let main = StreamId(16 + rng.below(2));
         let id = SubscriptionId { main, has_prefix: true, selection: 0, began: Version(1) };
         let subscription = (rng.below(4) > 0).then_some(id);
-        let tags = CursorTags { subscription, inherits: rng.below(2) > 0, is_after_trim: false };
+        let tags = CursorTags { subscription, inherits: rng.below(2) > 0, ..CursorTags::default() };
         let new = Cursor { lease_ms: rng.below(2), ..cursor(rng.below(100)) };
         let record = match rng.below(7) {
             0..3 => tags.add_to(Change::cursor(stream, name, new).to_record()),

@@ -203,7 +203,14 @@ impl Cursors {
             let target @ Target { through, snapshot, is_after_trim, .. } = decide(stream, stored)?;
             let may_inherit = snapshot.is_none() && !stored.has_lease;
             let inherits = may_inherit && main.is_some_and(|(_, position)| position <= through);
-            let tags = CursorTags { is_after_trim, subscription: main.map(|(id, _)| id), inherits };
+            let accepted_through = match self.prefix_stream() {
+                Some(id) if id == stream => {
+                    self.accepted_through.unwrap_or(stored.tags.accepted_through)
+                }
+                _ => Version::ZERO,
+            };
+            let subscription = main.map(|(id, _)| id);
+            let tags = CursorTags { is_after_trim, subscription, inherits, accepted_through };
             let change = self.change_of(stream, stored, (target, tags), main.map(|of| of.1))?;
             changed.positions.starts.insert(stream, through);
             changed.positions.snapshots.extend(snapshot.map(|snapshot| (stream, snapshot)));
@@ -231,6 +238,9 @@ impl Cursors {
         self.check_snapshot_starts(new_snapshots).await?;
         if self.name.is_empty() {
             return Ok(changed);
+        }
+        if let Some(refusal) = self.refusal_of_new.as_ref().filter(|_| new_count > 0) {
+            return Err(refusal.clone().into());
         }
         if new_count > 0 && cursor_count + new_count > CURSORS_MAX {
             let detail =

@@ -8,8 +8,9 @@ use common::catalog::{Kind, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::Cursors;
-use crate::consume::OnDeletion;
-use crate::consume::prefix::{catalog_entries, created_under};
+use crate::consume::deleted::check_deleted;
+use crate::consume::prefix::{catalog_entries, created_under, prefix_of, progress};
+use crate::consume::{OnDeletion, Start};
 use crate::{Code, Result, StreamId, Version, lock};
 
 impl Cursors {
@@ -17,10 +18,10 @@ impl Cursors {
     /// `through`, as those that the caller has not heard of yet.
     pub(in crate::consume) async fn advance_remote(self, through: Version) -> Result<()> {
         let first = lock(&self.streams).first().copied();
-        let Some(id) = self.complete_subscription(first, through).await? else {
-            return self.advance(through).await;
-        };
-        self.advance_as(id, through).await
+        match self.complete_subscription(first, through).await? {
+            Some(id) if !self.would_hide_loss(id).await? => self.advance_as(id, through).await,
+            _ => self.advance(through).await,
+        }
     }
 
     /// Advances these cursors, and all of the consumer's under `prefix`.
@@ -39,15 +40,6 @@ impl Cursors {
             }
             return all.advance(through).await;
         };
-        let (name, streams) = (all.name.clone(), lock(&all.streams).clone());
-        let others = all.read_own(move |ledger| {
-            let own = ledger.streams_of(&name).filter(|(_, tags)| tags.subscription == Some(id));
-            Vec::from_iter(own.map(|(stream, _)| stream).filter(|id| !streams.contains(id)))
-        });
-        let others = others.await?;
-        let catalog =
-            all.db.look_up(others.iter().copied().map(Selector::Deleted).collect()).await?;
-        lock(&all.deleted).extend(others.into_iter().filter(|id| catalog.is_deleted(*id)));
         all.advance_as(id, through).await
     }
 
@@ -97,20 +89,50 @@ impl Cursors {
         if entries.is_empty() {
             return Ok(id);
         }
-        let catalog = self.db.look_up(vec![Selector::Id(main)]).await?;
-        let prefix = catalog.name(main).and_then(|name| name.strip_prefix(PREFIX_STREAMS));
-        let is_new =
-            |entry: &_| prefix.is_some_and(|prefix| created_under(entry, prefix).is_some());
-        let mut created =
-            Vec::from_iter(entries.iter().filter(|of| is_new(of)).map(|of| of.stream));
+        let prefix = prefix_of(&self.db, main).await?;
+        let created = entries.iter().filter(|entry| created_under(entry, &prefix).is_some());
+        let mut created = Vec::from_iter(created.map(|entry| entry.stream));
         let stored = own.stored_of(&created).await?;
         created.retain(|stream| stored[stream].position.is_none());
         own.add(&created, position, position.max(began)).await?;
         Ok(id)
     }
 
+    /// Whether a deleted stream under the prefix has unread records whose loss no reader has accepted. A list
+    /// of live streams says nothing about those.
+    async fn would_hide_loss(&self, id: SubscriptionId) -> Result<bool> {
+        if !id.has_prefix {
+            return Ok(false);
+        }
+        let whole = Self::new(&self.db, &self.name, self.all().into_iter())?.of(Some(id));
+        let accepted = whole.stored_of(&[]).await?[&id.main].tags.accepted_through;
+        let prefix = prefix_of(&self.db, id.main).await?;
+        let progress = progress(&whole, &prefix).await?;
+        match check_deleted(&self.db, &prefix, (Start::Oldest, &progress), accepted).await {
+            Err(error) if error.code() == Code::UnknownStream => Ok(true),
+            checked => checked.map(|()| false),
+        }
+    }
+
+    /// Finds the deleted streams on which a subscription by prefix still has cursors.
+    async fn find_deleted(&self, id: SubscriptionId) -> Result<()> {
+        let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
+        let others = self.read_own(move |ledger| {
+            let own = ledger.streams_of(&name).filter(|(_, tags)| tags.subscription == Some(id));
+            Vec::from_iter(own.map(|(stream, _)| stream).filter(|id| !streams.contains(id)))
+        });
+        let others = others.await?;
+        let catalog =
+            self.db.look_up(others.iter().copied().map(Selector::Deleted).collect()).await?;
+        lock(&self.deleted).extend(others.into_iter().filter(|id| catalog.is_deleted(*id)));
+        Ok(())
+    }
+
     /// A checkpoint by prefix also takes back the cursors that were moved on their own.
     async fn advance_as(self, id: SubscriptionId, through: Version) -> Result<()> {
+        if id.has_prefix {
+            self.find_deleted(id).await?;
+        }
         let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
         let (is_by_prefix, deleted) =
             (self.on_deletion == OnDeletion::Continue, lock(&self.deleted).clone());
