@@ -409,6 +409,27 @@ pub(crate) fn choose_with_history(slots: [&[u8]; 2]) -> (MetaChoice, HistoryList
     (choice, extensions.history)
 }
 
+/// The newer of two intact slots with packed trims. Decoding the other would take as long again.
+pub(crate) fn decode_newer(slots: [&[u8]; 2]) -> Option<(Meta, Extensions)> {
+    let [zero, one] = slots.map(|slot| Some(packed_head(slot)?.generation.get()));
+    Meta::decode_packed(slots[usize::from(one? >= zero?)]).ok()
+}
+
+/// The node of an intact slot.
+#[doc(hidden)]
+#[must_use]
+pub fn node_of(slot: &[u8]) -> Option<NodeId> {
+    let decoded = || Some(Meta::decode(slot).ok()?.node);
+    packed_head(slot).map(|head| NodeId(head.node.get())).or_else(decoded)
+}
+
+/// The head of a slot in format 6, if the checksum is right.
+fn packed_head(slot: &[u8]) -> Option<&RawMeta> {
+    let head = read::<RawMeta>(slot)?;
+    let length = (head.length.get() as usize).max(HEAD_BYTES);
+    check(slot, length, MAGIC, FORMAT_WITH_PACKED_TRIMS).ok().map(|()| head)
+}
+
 /// Like [`choose`], for slots that are decoded already.
 pub(crate) fn choose_decoded(slots: [&[u8]; 2], decoded: [Decoded; 2]) -> (MetaChoice, Extensions) {
     let blank = |slot: usize| slots[slot].iter().all(|byte| *byte == 0);

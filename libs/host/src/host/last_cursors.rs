@@ -11,7 +11,7 @@ use common::catalog::{Catalog, DELETIONS_MAX, LastCursor};
 use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 use common::{StreamId, Version};
 
-/// One lookup returns them all.
+/// One lookup returns them all, with their summaries.
 const RECORDED_MAX: usize = LOOKUP_STREAMS_MAX / 2;
 
 /// Records each cursor on `deleted` that has unread records. For a consumer without a main cursor, it also

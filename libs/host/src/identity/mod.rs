@@ -24,7 +24,7 @@ use anyhow::{Context, Result};
 use common::disk::File;
 use common::joined::NODE_ID_MAX;
 use common::{Code, Incarnation, NodeId, Peer, Refusal};
-use logserver::format::meta::Meta;
+use logserver::format::meta::node_of;
 
 use self::adopted::Adopted;
 use crate::clock::{seed, wall};
@@ -201,7 +201,7 @@ fn log_owner(directory: &Path) -> Option<NodeId> {
 fn id_in_meta(directory: &Path) -> Option<NodeId> {
     (0..2).find_map(|slot| {
         let bytes = fs::read(directory.join("log").join(File::Meta(slot).name())).ok()?;
-        Some(Meta::decode(&bytes).ok()?.node)
+        node_of(&bytes)
     })
 }
 

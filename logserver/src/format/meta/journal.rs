@@ -192,9 +192,11 @@ pub(super) fn replay(mut entries: &[u8], history: &mut HistoryList) -> Option<Ve
 
 /// The last trim of each stream, ascending by stream.
 pub(super) fn latest(mut trims: Vec<StreamTrim>) -> Vec<StreamTrim> {
-    trims.reverse();
+    // Trims mostly come in ascending runs, which a stable sort merges.
     trims.sort_by_key(|trim| trim.stream);
+    trims.reverse();
     trims.dedup_by_key(|trim| trim.stream);
+    trims.reverse();
     trims
 }
 
@@ -216,6 +218,7 @@ mod tests {
 
     use super::*;
     use crate::format::history::Series;
+    use crate::format::meta::{decode_newer, node_of};
     use crate::format::segment::EpochStart;
 
     /// Without their padding. Logs hold such bytes: never change them.
@@ -266,6 +269,30 @@ mod tests {
             let expected = (meta.clone(), Some(Manifest::default()), history);
             assert_eq!(Meta::decode_all(&slot), Ok(expected));
         }
+    }
+
+    #[test]
+    fn the_newer_of_two_intact_slots_is_decoded() {
+        let history = &mut HistoryList::default();
+        let mut journal = TrimJournal::new(&TrimMap::default(), history, 0);
+        let [four, five, six] = [4, 5, 6].map(|generation| {
+            let meta = Meta {
+                generation,
+                node: NodeId(7),
+                locked: Epoch(1),
+                epochs: Vec::new(),
+                trims: Vec::new(),
+                ends: Vec::new(),
+                clean_shutdown: None,
+            };
+            journal.encode(&meta, &Manifest::default(), history)[0].1.to_vec()
+        });
+        let mut damaged = six.clone();
+        damaged[24] ^= 1;
+        let newer =
+            [&four, &six, &damaged].map(|zero| Some(decode_newer([zero, &five])?.0.generation));
+        assert_eq!(newer, [Some(5), Some(6), None]);
+        assert_eq!([&six, &damaged].map(|slot| node_of(slot)), [Some(NodeId(7)), None]);
     }
 
     #[test]

@@ -35,7 +35,9 @@ use self::doubt::InDoubt;
 use super::discard::{Damaged, Prefix};
 use super::{Edition, Log, LogEvent, Phase, Purpose, data};
 use crate::format::Flaw;
-use crate::format::meta::{Meta, MetaChoice, MetaError, RELEASED, choose_decoded, slot_bytes};
+use crate::format::meta::{
+    Meta, MetaChoice, MetaError, RELEASED, choose_decoded, decode_newer, slot_bytes,
+};
 use crate::format::scan::Scanner;
 use crate::format::segment::{SegmentHeader, Trailer};
 use crate::format::witness::Witness;
@@ -414,15 +416,19 @@ impl Opening {
         }
         let slots = self.meta_slots.clone();
         let slots = slots.each_ref().map(|slot| &slot[..]);
-        let decoded = slots.map(Meta::decode_packed);
-        for (slot, decoded) in (0..).zip(&decoded) {
-            if let Err(MetaError::Flaw(Flaw::Format { found })) = decoded {
-                return unknown_format(File::Meta(slot), *found);
+        let (choice, extensions) = if let Some((meta, extensions)) = decode_newer(slots) {
+            (MetaChoice::Found { meta, other: None }, extensions)
+        } else {
+            let decoded = slots.map(Meta::decode_packed);
+            for (slot, decoded) in (0..).zip(&decoded) {
+                if let Err(MetaError::Flaw(Flaw::Format { found })) = decoded {
+                    return unknown_format(File::Meta(slot), *found);
+                }
             }
-        }
+            choose_decoded(slots, decoded)
+        };
         let has_segments = !self.found.is_empty();
         let has_files = (0..2).any(|slot| self.files.contains_key(&File::Meta(slot)));
-        let (choice, extensions) = choose_decoded(slots, decoded);
         self.meta_flaw = match choice {
             MetaChoice::Found { meta, .. } if meta.node != log.store.node() => {
                 let detail =
