@@ -11,7 +11,7 @@ use super::{Change, Cursor, Policy, Retention, Subject, Value};
 use crate::record::Record;
 use crate::{Refusal, StreamId, Version, WallTime};
 
-/// The ledger through some version. A million cursors must fit a node, so they share their names.
+/// The ledger through some version. A million cursors must fit a node, so they share their names and tags.
 #[derive(Clone, Debug, Default)]
 pub struct LedgerReplica {
     /// With the version of each entry's last record.
@@ -41,12 +41,14 @@ struct Consumer {
     separate: BTreeSet<StreamId>,
     /// The main ones of subscriptions by prefix.
     prefix_streams: BTreeSet<StreamId>,
+    /// Those of the last record. Most cursors have the same, and share them.
+    last_tags: Arc<CursorTags>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct StoredCursor {
     cursor: Cursor,
-    tags: CursorTags,
+    tags: Arc<CursorTags>,
     /// The version of its last record.
     written: Version,
     /// That of the earliest record seen of its last renewal.
@@ -82,13 +84,15 @@ impl LedgerReplica {
                 let name = self.shared_name(&name).unwrap_or_else(|| name.into());
                 let old = self.remove_cursor(stream, &name);
                 if let Some(Value::Cursor(mut cursor) | Value::Begin(mut cursor)) = value {
-                    let is_copy = |old: &StoredCursor| {
+                    let is_copy = |old: &&StoredCursor| {
                         cursor.renewed != WallTime(0) && value == Some(Value::Cursor(old.cursor))
                     };
-                    let renewed_by = old.filter(is_copy).map_or(version, |old| old.renewed_by);
+                    let renewed_by =
+                        old.as_ref().filter(is_copy).map_or(version, |old| old.renewed_by);
                     if cursor.renewed == WallTime(0) {
                         cursor.renewed = commit_time;
                     }
+                    let tags = self.shared_tags(&name, tags);
                     let stored = StoredCursor { cursor, tags, written: version, renewed_by };
                     self.insert_cursor(stream, &name, stored);
                 } else if self.consumers.get(&name).is_some_and(|of| of.cursors.is_empty()) {
@@ -119,6 +123,7 @@ impl LedgerReplica {
         self.leased.extend((stored.cursor.lease_ms > 0).then(|| (stream, name.clone())));
         let (consumer, subscription) =
             (self.consumers.entry(name.clone()).or_default(), stored.tags.subscription);
+        consumer.last_tags = stored.tags.clone();
         consumer.cursors.insert(stream, stored);
         consumer.separate.extend(subscription.is_none().then_some(stream));
         let main = subscription.filter(|id| id.has_prefix && id.main == stream);
@@ -133,6 +138,11 @@ impl LedgerReplica {
         consumer.separate.remove(&stream);
         consumer.prefix_streams.remove(&stream);
         consumer.cursors.remove(&stream)
+    }
+
+    fn shared_tags(&self, name: &str, tags: CursorTags) -> Arc<CursorTags> {
+        let last = self.consumers.get(name).map(|consumer| &consumer.last_tags);
+        last.filter(|last| ***last == tags).map_or_else(|| Arc::new(tags), Arc::clone)
     }
 
     fn shared_name(&self, name: &str) -> Option<Arc<str>> {
@@ -212,7 +222,7 @@ impl LedgerReplica {
     /// A cursor, with the position that it [inherits](CursorTags::inherits).
     #[must_use]
     pub fn inherited_cursor(&self, stream: StreamId, name: &str) -> Option<Cursor> {
-        let StoredCursor { cursor: own, tags, .. } = *self.stored_cursor(stream, name)?;
+        let StoredCursor { cursor: own, ref tags, .. } = *self.stored_cursor(stream, name)?;
         let main = tags.subscription.and_then(|id| self.stored_cursor(id.main, name));
         let main = main.filter(|main| {
             tags.inherits
@@ -229,7 +239,7 @@ impl LedgerReplica {
     /// Those of a cursor's last record.
     #[must_use]
     pub fn tags(&self, stream: StreamId, name: &str) -> CursorTags {
-        self.stored_cursor(stream, name).map(|of| of.tags).unwrap_or_default()
+        self.stored_cursor(stream, name).map(|of| *of.tags).unwrap_or_default()
     }
 
     /// A version at or after the last renewal of a cursor. Copying its record does not renew it.
@@ -269,7 +279,7 @@ impl LedgerReplica {
     /// The streams that have a cursor of this name.
     pub fn streams_of(&self, name: &str) -> impl Iterator<Item = (StreamId, CursorTags)> {
         let all = self.consumers.get(name).into_iter().flat_map(|of| &of.cursors);
-        all.map(|(stream, stored)| (*stream, stored.tags))
+        all.map(|(stream, stored)| (*stream, *stored.tags))
     }
 
     /// The streams with a cursor of this name that belongs to no subscription.
