@@ -89,3 +89,13 @@ impl Proxy {
         Some(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS))
     }
 }
+
+#[test]
+fn a_view_that_lags_far_keeps_every_deletion_in_bounded_entries() {
+    let mut told = ToldDeletions::default();
+    (1..=100).for_each(|n| told.add(Deletions::new(Version(n), vec![StreamId(n)])));
+    assert_eq!(told.unseen.len(), UNSEEN_MAX);
+    told.forget_through(Version(70));
+    let versions = [63, 64, 100, 101].map(|id| told.unseen_version(StreamId(id)));
+    assert_eq!(versions, [None, Some(Version(100)), Some(Version(100)), None]);
+}

@@ -100,11 +100,11 @@ impl Gateway {
         let is_whole = |token: &Token| token.starts_hash.is_none() && token.version > Version::ZERO;
         let strict_token =
             token.filter(|token| !(request.continue_after_deletions && is_whole(token)));
-        let skipped = strict_token.map_or(Version(request.skip_deleted_through), |_| Version::MAX);
         let options = SubscribeOptions::new()
             .start(start)
             .watermarks(Duration::from_millis(ms.into()))
-            .skip_deleted_through(skipped)
+            .skip_deleted_through(Version(request.skip_deleted_through))
+            .trust_deletions(strict_token.is_some())
             .refuse_new_cursors(consumer.and_then(|name| caller.admit_cursors(name).err()));
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let options = if request.continue_after_deletions {

@@ -13,6 +13,7 @@ use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::Place;
 use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use millrace_client::{Database, Limits};
 use serde_json::{Value, json};
 
@@ -23,8 +24,9 @@ use super::output::Output;
 use super::text::duration_ms;
 use crate::host::wall;
 
-/// Streams per request; well below the default of `pull_streams_max`.
-const DESCRIBED_MAX: usize = 256;
+/// Streams per request: the lowest `pull_streams_max` that a node can have.
+const DESCRIBED_MAX: usize = 16;
+const DESCRIPTIONS_IN_FLIGHT: usize = 32;
 
 /// What to do with cursors.
 #[derive(Subcommand, Debug)]
@@ -178,14 +180,12 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
             CursorVerb::Advance { stream, name, through, connect } => {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
-                let mut through = Version(*through);
-                if let Some(prefix) = stream.strip_prefix(PREFIX_STREAMS) {
-                    let db = Database::on_client(connect.open().await?, Limits::default()).await?;
-                    db.advance_prefix(name, &[], prefix, through).await?;
-                    // That only reads the cursor.
-                    through = Version::ZERO;
-                }
-                let cursor = client.advance_cursor(id, name, through).await?;
+                let cursor = match stream.strip_prefix(PREFIX_STREAMS) {
+                    Some(prefix) => {
+                        advance_prefix(&client, (id, prefix), name, Version(*through)).await?
+                    }
+                    None => client.advance_cursor(id, name, Version(*through)).await?,
+                };
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
@@ -202,6 +202,20 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
+}
+
+/// Returns the main cursor.
+async fn advance_prefix(
+    client: &Client,
+    (main, prefix): (StreamId, &str),
+    name: &str,
+    through: Version,
+) -> Result<Cursor> {
+    let db = Database::on_client(client.clone(), Limits::default()).await?;
+    db.advance_prefix(name, &[], prefix, through).await?;
+    let unknown =
+        || client::Error::new(Code::UnknownCursor, format!("{name:?} has no position there"));
+    Ok(client.handle().retention(main).await?.cursors.remove(name).ok_or_else(unknown)?)
 }
 
 /// Drops the other cursors of the subscription by prefix whose main cursor this is, if any.
@@ -265,10 +279,11 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     let names = BTreeMap::from_iter(names.map(|(name, id)| (id, name)));
     // A deleted stream keeps its floor in the ledger.
     let all = Vec::from_iter(all.into_iter().filter(|(stream, _)| names.contains_key(stream)));
-    let mut states = Vec::new();
-    for some in all.chunks(DESCRIBED_MAX) {
-        states.extend(client.describe_streams(some.iter().map(|(stream, _)| *stream)).await?);
-    }
+    let describe = |some: &[(StreamId, _)]| {
+        client.describe_streams(Vec::from_iter(some.iter().map(|(stream, _)| *stream)))
+    };
+    let states = stream::iter(all.chunks(DESCRIBED_MAX)).map(describe);
+    let states = states.buffered(DESCRIPTIONS_IN_FLIGHT).try_concat().await?;
     let now = wall();
     for ((stream, retention), state) in all.into_iter().zip(states) {
         let (name, bytes) = (&names[&stream], state.bytes);

@@ -166,7 +166,9 @@ fn moving_the_live_streams_of_a_prefix_does_not_hide_a_loss_in_a_deleted_one() {
             let request = json!({"prefix": format!("{name}."), "consumer": name});
             let live = db.stream(&format!("{name}.live")).await.unwrap();
             let lost = db.stream(&format!("{name}.lost")).await.unwrap();
-            pull(node, request.clone());
+            let mut with_token = request.clone();
+            with_token["resume_token"] =
+                pull(node, request.clone()).pop().unwrap()["resume_token"].take();
             db.advance_cursors(&name, &[&live], db.latest_version().await.unwrap()).await.unwrap();
             let unread = db.append(&lost, "unread").await.unwrap().version;
             let version = db.append(&live, "read").await.unwrap().version;
@@ -174,6 +176,7 @@ fn moving_the_live_streams_of_a_prefix_does_not_hide_a_loss_in_a_deleted_one() {
             if is_purged {
                 until_purged(node, &lost).await;
             }
+            assert_eq!(pull(node, with_token)[0]["error"]["code"], "unknown_stream");
             match way {
                 "api" => db.advance_cursors(&name, &[&live], version).await.unwrap(),
                 "command" => {
@@ -213,6 +216,35 @@ fn a_pull_of_the_same_name_does_not_skip_a_stream_that_the_prefix_has_not_seen()
 }
 
 #[test]
+fn a_prefix_that_checkpoints_like_flink_resumes_after_the_deletion_of_a_stream_that_it_has_read() {
+    with_node(async |node, db| {
+        let (client, request) = (node.client().await, json!({"prefix": "d.", "consumer": "c"}));
+        let [kept, gone] = [db.stream("d.1").await, db.stream("d.2").await].map(Result::unwrap);
+        db.append(&kept, "read").await.unwrap();
+        db.append(&gone, "read").await.unwrap();
+        let checkpoint = |streams: &[&str], version: Version| {
+            let pulled =
+                pull(node, json!({"streams": streams, "consumer": "c", "after": version.0}));
+            assert_eq!(pulled.last().unwrap()["done"], true);
+            let request = json!({"streams": streams, "consumer": "c", "version": version.0});
+            assert_eq!(call(node, "advance-cursor", request), json!({}));
+        };
+        assert_eq!(api::values(&pull(node, request.clone())), ["read", "read"]);
+        checkpoint(&["d.1", "d.2"], db.latest_version().await.unwrap());
+        db.delete(&gone).await.unwrap();
+        until_purged(node, &gone).await;
+        assert_eq!(pull(node, request.clone()).pop().unwrap()["done"], true);
+
+        // It creates a dropped cursor again, although the stream is trimmed beyond the prefix's position.
+        let version = db.append(&kept, "read").await.unwrap().version;
+        client.drop_cursor(kept.id(), "c").await.unwrap();
+        client.trim(kept.id(), version).await.unwrap();
+        checkpoint(&["d.1"], version);
+        assert_eq!(pull(node, request).pop().unwrap()["done"], true);
+    });
+}
+
+#[test]
 fn a_consumer_beyond_its_share_resumes_but_gets_no_new_cursor() {
     with_node(async |_, db| {
         let stream = db.stream("s").await.unwrap();
@@ -240,9 +272,14 @@ fn no_write_follows_the_deletion_of_its_stream() {
                     }
                 }
             };
-            let (lasts, deleted) = join(join_all((0..64).map(write)), db.delete(&stream)).await;
+            let delete = async {
+                db.append(&stream, "x").await?;
+                db.delete(&stream).await
+            };
+            let (lasts, deleted) = join(join_all((0..64).map(write)), delete).await;
             deleted.unwrap();
             let last = lasts.into_iter().max().unwrap();
+            assert!(last > Version::ZERO);
             let selector = Selector::DeletedAfter(stream.name().into(), last.minus_saturating(1));
             let later = client.handle().look_up(vec![selector]).await.unwrap();
             assert!(later.is_deleted(stream.id()), "{} is written at {last}", stream.name());

@@ -36,7 +36,7 @@ pub struct CursorTags {
     pub subscription: Option<SubscriptionId>,
     /// It is at least at that subscription's main cursor.
     pub inherits: bool,
-    /// Of a prefix's main cursor: its last reader was opened without the records of deleted streams through
+    /// Of a prefix's main cursor: a reader was opened without the records of deleted streams through
     /// this version, so a checkpoint may pass them.
     pub accepted_through: Version,
 }

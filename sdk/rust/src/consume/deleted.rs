@@ -56,6 +56,14 @@ pub(super) async fn check_deleted(
     check_read(db, &applied, &deleted, (skip_through, latest)).await
 }
 
+/// Whether a deleted stream has unread records whose loss no reader has accepted.
+pub(super) async fn has_loss(db: &Database, prefix: &str, progress: &Progress) -> Result<bool> {
+    match check_deleted(db, prefix, (Start::Oldest, progress), progress.accepted).await {
+        Err(error) if error.code() == Code::UnknownStream => Ok(true),
+        checked => checked.map(|()| false),
+    }
+}
+
 /// Checks the earlier streams with the names of `listed`, if the consumer had cursors on those, and has none
 /// on the new ones.
 pub(super) async fn check_replaced(

@@ -3,7 +3,7 @@
 //! A pull has one start, so a stream joins it when the others have reached that stream's start. With many
 //! streams under a prefix, it reads in *rounds*: each pulls only the streams with records through its end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::PullFrom;
 use client::handle::Reader;
@@ -29,7 +29,8 @@ pub(super) struct Follower {
     changes: Option<Changes>,
     on_deletion: OnDeletion,
     /// Its deleted streams, with the versions of their deletions.
-    deleted: BTreeMap<StreamId, Version>,
+    deletions: VecDeque<(Version, StreamId)>,
+    deleted: BTreeSet<StreamId>,
     round: Option<Round>,
     /// The next offsets, so that a gap between two rounds is an error (I12).
     offsets: BTreeMap<StreamId, Offset>,
@@ -54,7 +55,8 @@ impl Follower {
             filter,
             changes: None,
             on_deletion: OnDeletion::Fail,
-            deleted: BTreeMap::new(),
+            deletions: VecDeque::new(),
+            deleted: BTreeSet::new(),
             round: None,
             offsets: BTreeMap::new(),
             reader: None,
@@ -109,13 +111,14 @@ impl Follower {
     /// Stops pulling a stream some time after its deletion, because nodes up to 0.3.0 can still commit a
     /// write to it.
     pub(super) fn note_deletion(&mut self, stream: StreamId, version: Version) {
-        self.deleted.insert(stream, version);
+        self.deletions.push_back((version, stream));
+        self.deleted.insert(stream);
     }
 
     /// Fails if such a write is in the batch. The consumer may have forgotten the stream.
     pub(super) fn check_not_deleted(&self, batch: &Batch) -> Result<()> {
         let mut streams = batch.records.iter().map(|record| record.stream);
-        let Some(stream) = streams.find(|id| self.deleted.contains_key(id)) else { return Ok(()) };
+        let Some(stream) = streams.find(|id| self.deleted.contains(id)) else { return Ok(()) };
         let detail =
             format!("stream {stream} was written at {}, after its deletion", batch.version);
         Err(Error::new(Code::UnknownStream, detail))
@@ -176,7 +179,8 @@ impl Follower {
 
     fn forget_deleted(&mut self) {
         let before = self.through.minus_saturating(LIFE_VERSIONS_MAX);
-        for (stream, _) in self.deleted.extract_if(.., |_, version| *version <= before) {
+        while let Some((_, stream)) = self.deletions.pop_front_if(|(at, _)| *at <= before) {
+            self.deleted.remove(&stream);
             self.starts.remove(&stream);
             self.offsets.remove(&stream);
             if let Some(round) = &mut self.round {

@@ -25,6 +25,8 @@ pub(super) struct Progress {
     pub(super) applied: Option<Version>,
     /// From this version on, it has needed every stream that was deleted.
     pub(super) began: Option<Version>,
+    /// See [`CursorTags::accepted_through`](common::internal::CursorTags::accepted_through).
+    pub(super) accepted: Version,
     /// Its cursors on deleted streams. Each counts until it has advanced after the purge, which needed a
     /// skip.
     pub(super) last_cursors: Vec<LastCursor>,
@@ -83,6 +85,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
         return Ok(Progress {
             applied,
             began: Some(began),
+            accepted: main.tags.accepted_through,
             last_cursors,
             lowest,
             ..Progress::default()
@@ -139,6 +142,9 @@ pub(super) async fn forget(db: &Database, consumer: &str, streams: &[&Stream]) -
 /// For each of the streams that has one, the consumer's lowest position under another prefix of its name.
 /// That stands for its cursor until the subscription has seen the stream.
 pub(super) async fn covering_positions(cursors: &Cursors, streams: &[&Stream]) -> Result<Starts> {
+    if streams.is_empty() {
+        return Ok(Starts::new());
+    }
     let catalog = cursors.db.look_up(vec![Selector::Prefix(PREFIX_STREAMS.to_owned())]).await?;
     let mains = catalog.with_prefix(PREFIX_STREAMS).filter_map(|(name, id)| {
         (Some(id) != cursors.prefix_stream()).then_some((id, name.strip_prefix(PREFIX_STREAMS)?))

@@ -9,7 +9,7 @@ use common::internal::SubscriptionId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cursors::{Cursors, Stored};
-use super::deleted::{check_deleted, check_replaced};
+use super::deleted::{check_deleted, check_replaced, has_loss};
 use super::delivery::Delivery;
 use super::follower::resolve;
 use super::oldest::{self, Oldest};
@@ -30,6 +30,7 @@ pub struct SubscribeOptions {
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
+    trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
 }
 
@@ -106,6 +107,7 @@ impl Database {
             watermarks,
             skip_deleted_through,
             on_deletion,
+            trusts_deletions,
             refusal_of_new,
         } = options;
         let given = start.given();
@@ -143,47 +145,64 @@ impl Database {
         let ids = all.iter().map(|stream| stream.id);
         let listed = BTreeSet::from_iter(streams.iter().map(|stream| stream.id));
         let cursors = match consumer {
-            Some(name) => {
-                let main = main.or(listed.first().copied().filter(|_| prefix.is_none()));
-                Cursors::new(self, name, ids)?.of(main.map(|main| SubscriptionId {
-                    main,
-                    has_prefix: prefix.is_some(),
-                    selection: xxh3_64(&Vec::from_iter(
-                        listed.iter().flat_map(|id| id.0.to_be_bytes()),
-                    )),
-                    began: listed_at.unwrap_or(latest),
-                }))
-            }
+            Some(name) => Cursors::new(self, name, ids)?,
             None => Cursors::unnamed(self, ids),
         };
-        let mut cursors = cursors.with_deletions(on_deletion);
-        cursors.accepted_through = listed_at.map(|now| given.max(skip_deleted_through).min(now));
-        cursors.refusal_of_new = refusal_of_new;
-        let cursors =
-            if earlier == EarlierCursors::Advance { cursors.exclusive() } else { cursors };
+        let is_reader = earlier == EarlierCursors::Keep;
+        let skips = start == Start::Newest || (is_reader && given > Version::ZERO);
+        let stored = match consumer {
+            Some(_) if skips || (is_reader && prefix.is_none()) => cursors.stored().await?,
+            _ => BTreeMap::new(),
+        };
+        // A reader of some streams leaves their cursors to the prefix, as Flink's checkpoints need.
+        let is_of_prefix = |of: &Stored| of.tags.subscription.is_some_and(|id| id.has_prefix);
+        if prefix.is_none()
+            && consumer.is_some()
+            && !(is_reader && stored.values().any(is_of_prefix))
+        {
+            main = listed.first().copied();
+        }
+        let mut cursors = cursors.with_deletions(on_deletion).of(main.map(|main| SubscriptionId {
+            main,
+            has_prefix: prefix.is_some(),
+            selection: xxh3_64(&Vec::from_iter(listed.iter().flat_map(|id| id.0.to_be_bytes()))),
+            began: listed_at.unwrap_or(latest),
+        }));
+        if !is_reader {
+            cursors = cursors.exclusive();
+        }
         cursors.check_count(0)?;
+        let unchecked_through = if trusts_deletions { Version::MAX } else { skip_deleted_through };
         if given > Version::ZERO {
-            cursors.check_not_replaced(given.max(skip_deleted_through)).await?;
+            cursors.check_not_replaced(given.max(unchecked_through)).await?;
         } else if start == Start::Oldest && consumer.is_some() && !listed.is_empty() {
-            check_replaced(&cursors, &listed, skip_deleted_through).await?;
+            check_replaced(&cursors, &listed, unchecked_through).await?;
         }
         let mut progress = Progress::default();
-        if let Some(prefix) = &prefix {
+        if let Some((prefix, now)) = prefix.as_ref().zip(listed_at) {
             progress = prefix::progress(&cursors, prefix).await?;
-            check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
+            check_deleted(self, prefix, (start, &progress), unchecked_through).await?;
+            let accepted = given.max(skip_deleted_through).min(now);
+            if main.is_some()
+                && accepted > progress.accepted
+                && has_loss(self, prefix, &progress).await?
+            {
+                cursors.accepted_through = Some(accepted);
+            }
         }
-        let skips =
-            start == Start::Newest || (given > Version::ZERO && earlier == EarlierCursors::Keep);
-        if skips && consumer.is_some() {
-            progress.covered = prefix::covering_positions(&cursors, &all).await?;
-        }
+        let is_unseen =
+            |of: &&Stream| skips && stored.get(&of.id).is_some_and(|of| of.position.is_none());
+        let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
+        progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
+        cursors.refusal_of_new = refusal_of_new;
         let mut positions =
             open_cursors(&cursors, start, earlier, latest, &matching, &progress).await?;
+        cursors.refusal_of_new = None;
         // A stream that was deleted meanwhile is not read, so it must have no unread records either.
         let is_read = |stream: &Stream| positions.starts.contains_key(&stream.id);
         if let Some(prefix) = prefix.as_ref().filter(|_| !all.iter().copied().all(is_read)) {
             self.0.session.check_not_deleted(listed.iter().copied().collect()).await?;
-            check_deleted(self, prefix, (start, &progress), skip_deleted_through).await?;
+            check_deleted(self, prefix, (start, &progress), unchecked_through).await?;
             all.retain(|stream| is_read(stream));
         }
         let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
@@ -236,7 +255,13 @@ impl SubscribeOptions {
         Self { on_deletion: OnDeletion::Continue, ..self }
     }
 
-    /// Fails with this instead of creating a cursor.
+    /// Whether the caller checks for deleted streams itself. That accepts no loss.
+    #[doc(hidden)]
+    pub fn trust_deletions(self, trusts_deletions: bool) -> Self {
+        Self { trusts_deletions, ..self }
+    }
+
+    /// Fails to open with this if it needs a new cursor.
     #[doc(hidden)]
     pub fn refuse_new_cursors(self, refusal: Option<Refusal>) -> Self {
         Self { refusal_of_new: refusal, ..self }
@@ -263,9 +288,9 @@ async fn open_cursors(
     loop {
         let trimmed_streams = oldest::trimmed_streams(db, &found).await?;
         let opened =
-            cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, .. }| {
+            cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, floor, .. }| {
                 let is_main = Some(id) == cursors.prefix_stream();
-                let position = position.or(progress.covered.get(&id).copied());
+                let position = position.or(progress.covered.get(&id).map(|of| floor.max(*of)));
                 match (start, progress.main.filter(|_| is_main).or(position)) {
                     (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
                         let moved = |of: SnapshotCursor| match earlier {

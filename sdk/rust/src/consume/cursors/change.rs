@@ -30,7 +30,7 @@ pub(in crate::consume) struct Stored {
     pub(super) has_lease: bool,
     /// That of the subscription that is reading it.
     pub(super) main_position: Option<Version>,
-    pub(super) floor: Version,
+    pub(in crate::consume) floor: Version,
     cursor: Option<Cursor>,
     /// Of all consumers.
     cursor_count: usize,

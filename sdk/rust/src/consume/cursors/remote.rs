@@ -8,19 +8,19 @@ use common::catalog::{Kind, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::Cursors;
-use crate::consume::deleted::check_deleted;
+use crate::consume::OnDeletion;
+use crate::consume::deleted::has_loss;
 use crate::consume::prefix::{catalog_entries, created_under, prefix_of, progress};
-use crate::consume::{OnDeletion, Start};
 use crate::{Code, Result, StreamId, Version, lock};
 
 impl Cursors {
-    /// Like [`Cursors::advance`]. It stays one subscription if its other streams have no records through
-    /// `through`, as those that the caller has not heard of yet.
+    /// Like [`Cursors::advance`]. It moves the whole subscription if that skips no record of its other
+    /// streams, such as those that the caller has not heard of yet.
     pub(in crate::consume) async fn advance_remote(self, through: Version) -> Result<()> {
         let first = lock(&self.streams).first().copied();
         match self.complete_subscription(first, through).await? {
-            Some(id) if !self.would_hide_loss(id).await? => self.advance_as(id, through).await,
-            _ => self.advance(through).await,
+            Some(id) => self.advance_as(id, through).await,
+            None => self.advance(through).await,
         }
     }
 
@@ -98,20 +98,10 @@ impl Cursors {
         Ok(id)
     }
 
-    /// Whether a deleted stream under the prefix has unread records whose loss no reader has accepted. A list
-    /// of live streams says nothing about those.
-    async fn would_hide_loss(&self, id: SubscriptionId) -> Result<bool> {
-        if !id.has_prefix {
-            return Ok(false);
-        }
-        let whole = Self::new(&self.db, &self.name, self.all().into_iter())?.of(Some(id));
-        let accepted = whole.stored_of(&[]).await?[&id.main].tags.accepted_through;
-        let prefix = prefix_of(&self.db, id.main).await?;
-        let progress = progress(&whole, &prefix).await?;
-        match check_deleted(&self.db, &prefix, (Start::Oldest, &progress), accepted).await {
-            Err(error) if error.code() == Code::UnknownStream => Ok(true),
-            checked => checked.map(|()| false),
-        }
+    /// A list of live streams says nothing about the unread records of deleted ones.
+    async fn has_loss(&self, main: StreamId) -> Result<bool> {
+        let prefix = prefix_of(&self.db, main).await?;
+        has_loss(&self.db, &prefix, &progress(self, &prefix).await?).await
     }
 
     /// Finds the deleted streams on which a subscription by prefix still has cursors.
@@ -138,6 +128,7 @@ impl Cursors {
             (self.on_deletion == OnDeletion::Continue, lock(&self.deleted).clone());
         let found = self.read_own(move |ledger| {
             let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
+            let mut omits_separate = false;
             for (stream, tags) in ledger.streams_of(&name) {
                 match (streams.contains(&stream), tags.inherits) {
                     _ if tags.subscription != Some(id) || deleted.contains(&stream) => {}
@@ -148,6 +139,7 @@ impl Cursors {
                     (false, true) if id.has_prefix => {
                         omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through));
                     }
+                    (false, false) if id.has_prefix => omits_separate = true,
                     (false, _) => return None,
                 }
             }
@@ -157,15 +149,22 @@ impl Cursors {
             let is_whole = has_main && (strays.is_empty() || is_by_prefix);
             separate.extend(strays);
             omitted.retain(|(stream, position)| *stream != id.main && *position < through);
-            is_whole.then_some((separate, BTreeMap::from_iter(inheriting), omitted))
+            is_whole.then_some((separate, BTreeMap::from_iter(inheriting), omitted, omits_separate))
         });
-        let Some((separate, inheriting, omitted)) = found.await? else {
+        let Some((separate, inheriting, omitted, omits_separate)) = found.await? else {
             return self.advance(through).await;
         };
-        if !self.db.retrying(|| self.are_idle(&omitted, through)).await? {
-            return self.advance(through).await;
-        }
+        let listed = self.all();
         let whole = self.of(Some(id));
+        // The check for a loss comes after `find_deleted`, so that it covers those streams.
+        if omits_separate
+            || !whole.db.retrying(|| whole.are_idle(&omitted, through)).await?
+            || (id.has_prefix && !is_by_prefix && whole.has_loss(id.main).await?)
+        {
+            let own = |stream| if stream == id.main { Version::ZERO } else { through };
+            let advanced = |stream, stored| whole.advanced(stream, stored, own(stream));
+            return whole.change(&listed, advanced).await.map(drop);
+        }
         lock(&whole.due).extend(separate.into_iter().map(|id| (id, through)));
         if whole.is_sparse() {
             let behind = whole.with_records(&inheriting, through).await?;
