@@ -3,6 +3,7 @@
 //! ```text
 //!  burst:   t1 t2 t3 | zero-delay timer      an idle proxy closes when the burst is over
 //!  busy:    t4 t5 t6 t7 ...                  with a full pipeline, it closes when another batch leaves
+//!  paced:   t4 t5 t6 | flushed                a small batch waits for the last push; see `pace`
 //!  full:    batch_transactions_max, batch_bytes_max: closes at once
 //! ```
 
@@ -192,6 +193,9 @@ impl Proxy {
             let is_full = transactions.len() as u64 >= cx.knobs.batch_transactions_max
                 || *bytes >= cx.knobs.batch_bytes_max;
             if transactions.is_empty() || !(*is_due || is_full) {
+                return;
+            }
+            if !is_full && self.is_paced(cx) {
                 return;
             }
             let is_unsettled = self.settlements.len() as u64 >= cx.knobs.settlements_max;

@@ -1,9 +1,9 @@
 //! Keeps a write from committing after the deletion of its stream (I27).
 //!
 //! The catalog check comes before a transaction has a version, and its view may lag. So a proxy names a
-//! batch's deletions in its version request, and the sequencer passes them on with every proxy's next version.
-//! Those deletions may still fail. A write to such a stream is therefore refused as retryable until the view
-//! has reached them.
+//! batch's deletions in its version request, and the sequencer passes them on with every proxy's next
+//! version. Those deletions may still fail. A write to such a stream is therefore refused as retryable until
+//! the view has reached them.
 
 use std::collections::VecDeque;
 

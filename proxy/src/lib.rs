@@ -18,6 +18,7 @@
 //! | `tables` | the rules for writes to tables and internal streams |
 //! | `ends` | the conflict keys that Kafka's conditional produce needs |
 //! | `batch` | Batching: when a batch closes; the batch and its phases |
+//! | `pace` | Batching: how long a small batch fills |
 //! | `version` | Versioning: the version pair from the sequencer |
 //! | `deletions` | Versioning: refusing writes to streams that an earlier version deletes |
 //! | `cut` | Resolving: splitting a batch's ranges by key shard |
@@ -66,6 +67,7 @@ mod ends;
 mod full_disk;
 mod heartbeat;
 mod outcomes;
+mod pace;
 mod push;
 mod read_version;
 mod reply;
@@ -96,6 +98,7 @@ use admission::AdmissionControl;
 use batch::{Batch, Form, Gathering};
 use catalog::CatalogView;
 use deletions::ToldDeletions;
+use pace::Pace;
 use push::LogServer;
 use read_version::ReadVersions;
 use settle::Settlements;
@@ -132,6 +135,7 @@ pub struct Proxy {
     recovery_outcome: Option<CommitOutcome>,
     admission: AdmissionControl,
     gathering: Gathering,
+    pace: Pace,
     /// The batches in flight, from Versioning until the reply, oldest first. Their numbers are consecutive.
     batches: VecDeque<Batch>,
     next_number: u64,
@@ -176,6 +180,7 @@ impl Proxy {
             recovery_outcome: None,
             admission: AdmissionControl::default(),
             gathering: Gathering::default(),
+            pace: Pace::new(plan.log_servers.len()),
             batches: VecDeque::new(),
             next_number: 1,
             judged: Version::ZERO,

@@ -209,6 +209,7 @@ impl Proxy {
     /// Records the offsets that a log server assigned to a push's blocks. Halts if replicas disagree (I12).
     fn acknowledge(&mut self, cx: &mut Cx<'_>, server: usize, ack: PushAck) {
         let Some(place) = self.batch_place(ack.version) else { return };
+        self.pace.note_acknowledged(server, self.batches[place].since, cx.now);
         let Some(pushed) = &mut self.batches[place].pushed else {
             unreachable!("{} was acknowledged and never pushed", ack.version)
         };

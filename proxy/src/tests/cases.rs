@@ -689,3 +689,28 @@ fn the_oldest_request_is_answered_however_many_newer_ones_are_kept() {
     let refused = world.refusals(client(0));
     assert!(refused.contains(&(1, Code::Overloaded)), "{refused:?}");
 }
+
+#[test]
+fn small_batches_wait_for_the_flush_of_the_last_unless_that_log_server_is_distant() {
+    let mut plan = plan(1, &[""], 2, 2);
+    plan.log_servers[0] = proxy(0).with_role(Role::LogServer);
+    for (slow, is_distant, expected_count) in [(0, false, 1), (1, false, 1), (1, true, 3)] {
+        let knobs = Knobs { batch_bytes_max: 1 << 20, ..Knobs::small() };
+        let mut world = World::serving(plan.clone(), knobs, CALM, 1);
+        assert!(is_committed(&world.settle(client(9), 0, &append(1, "known"))));
+        if is_distant {
+            let pace = &mut world.proxies[0].pace;
+            *pace = crate::pace::Pace::new(2);
+            pace.note_acknowledged(1, world.now, world.now.plus(Duration::from_millis(1)));
+            pace.note_acknowledged(0, world.now, world.now);
+        }
+        world.cut.push((Some(plan.log_servers[slow]), Some(proxy(0)), "Durable"));
+        for number in 1..=3 {
+            world.send(client(0), 0, append(number, "x"));
+            world.run_for(2);
+        }
+        assert_eq!(world.proxies[0].batches.len(), expected_count);
+        world.cut.clear();
+        assert!(is_committed(&world.settle(client(0), 0, &append(3, "x"))));
+    }
+}
