@@ -31,9 +31,9 @@ pub struct Layout {
     pub nodes: u64,
     /// The first so many of them may lead.
     pub candidates: u64,
-    /// Nodes of the proxies.
+    /// Nodes of the proxies. Without any, one follows the leader.
     pub proxies: Vec<u64>,
-    /// Nodes of the resolvers, and where their shares begin.
+    /// Nodes of the resolvers, and where their shares begin. Without any, one follows the leader.
     pub resolvers: Vec<(u64, Vec<u8>)>,
     /// Nodes of the log servers.
     pub log_servers: Vec<u64>,
@@ -71,8 +71,8 @@ impl Layout {
         let mut somewhere =
             |count: u64| -> Vec<u64> { (0..count).map(|_| prng.between(1, nodes)).collect() };
         let count = somewhere(2);
-        let proxies = somewhere(1 + count[0] % 3);
-        let resolvers = somewhere(1 + count[1] % 3);
+        let mut proxies = somewhere(1 + count[0] % 3);
+        let mut resolvers = somewhere(1 + count[1] % 3);
         let mut log_servers: Vec<u64> = (1..=nodes).collect();
         shuffle(&mut log_servers, prng);
         log_servers.truncate(prng.between(nodes.min(2), nodes) as usize);
@@ -83,6 +83,11 @@ impl Layout {
         }
         let candidates =
             if prng.chance(1, 4) { 1 } else { prng.between(2, nodes.max(2)).min(nodes) };
+        for homes in [&mut proxies, &mut resolvers] {
+            if homes.len() == 1 && homes[0] > 1 {
+                homes.clear();
+            }
+        }
         let begins = [Vec::new()].into_iter().chain(splits.into_iter().map(<[u8]>::to_vec));
         Self {
             nodes,
@@ -136,7 +141,7 @@ mod tests {
             let layout = Layout::draw(&mut Prng::new(seed));
             assert!(usize::from(layout.replication) <= layout.log_servers.len(), "{layout:?}");
             let begins = layout.resolvers.windows(2);
-            assert!(layout.resolvers[0].1.is_empty(), "{layout:?}");
+            assert!(layout.resolvers.first().is_none_or(|first| first.1.is_empty()), "{layout:?}");
             assert!(begins.into_iter().all(|pair| pair[0].1 < pair[1].1), "{layout:?}");
             let topology = layout.topology();
             assert!(topology.nodes().iter().all(|node| (1..=layout.nodes).contains(&node.0)));

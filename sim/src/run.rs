@@ -288,7 +288,7 @@ impl Run {
         let mut plan = faults::plan(&config, &nodes, &clients, randomness);
         let fault_count = plan.len();
         options.edits.thin(&mut plan);
-        let oracles = Oracles::new(config.layout.resolvers.len());
+        let oracles = Oracles::new(config.layout.resolvers.len().max(1));
         let atlas = Atlas::new(config.layout.replication);
         Self {
             config,

@@ -27,7 +27,7 @@ pub struct Roles {
     pub nodes: u64,
     /// Who may lead.
     pub leaders: Vec<u64>,
-    /// A proxy for each.
+    /// A proxy for each. Without any, the file names neither proxies nor resolvers.
     pub proxies: Vec<u64>,
     /// The resolver's node; that of the first share, if there are more.
     pub resolver: u64,
@@ -155,9 +155,11 @@ impl Cluster {
         let more = self.roles.more_resolvers.iter();
         let more = more.map(|(node, begin)| format!(", {{ node = {node}, begin = \"{begin}\" }}"));
         let more: String = more.collect();
+        let roles = format!("proxies = {proxies:?}\nresolvers = [{{ node = {resolver} }}{more}]\n");
+        let roles = if proxies.is_empty() { "" } else { &roles };
         let mut text = format!(
             "cluster = \"{name}\"\nregister = \"{}\"\nleaders = {leaders:?}\n\
-             proxies = {proxies:?}\nresolvers = [{{ node = {resolver} }}{more}]\n\
+             {roles}\
              log_servers = {log_servers:?}\nreplication = {replication}\nca = \"{tls}/ca.pem\"\n",
             self.site.register
         );

@@ -4,8 +4,8 @@
 //! cluster = "blue"                          all nodes and the register know it by this name
 //! register = "postgres://millrace@db/log"   or etcd://..., or file:///PATH for nodes of one machine
 //! leaders = [1, 2, 3]                       who may lead; the sequencer lives with the leader
-//! proxies = [1, 2]                          a proxy for each entry
-//! resolvers = [{ node = 1 }, { node = 2, begin = "m" }]    shares of the key space, in order
+//! proxies = [1, 2]                          optional: a proxy for each entry; or one beside the leader
+//! resolvers = [{ node = 1 }, { node = 2, begin = "m" }]    optional, likewise: key shards, in order
 //! log_servers = [1, 2, 3]                   in the order of placement
 //! replication = 2                           copies of each stream
 //! min_replicas = 2                          optional: commits need so many of them
@@ -154,8 +154,8 @@ struct Raw {
     cluster: String,
     register: String,
     leaders: Vec<u64>,
-    proxies: Vec<u64>,
-    resolvers: Vec<RawResolver>,
+    proxies: Option<Vec<u64>>,
+    resolvers: Option<Vec<RawResolver>>,
     log_servers: Vec<u64>,
     replication: u64,
     min_replicas: Option<u64>,
@@ -241,15 +241,17 @@ impl Definition {
         if candidates.is_empty() || has_twins(&candidates) {
             return Err(DefinitionError::Leaders);
         }
-        let proxies = ids("proxies", &raw.proxies)?;
-        if !(1..=ROLES_MAX).contains(&proxies.len()) {
+        let proxies = ids("proxies", raw.proxies.as_deref().unwrap_or_default())?;
+        if raw.proxies.is_some() && !(1..=ROLES_MAX).contains(&proxies.len()) {
             return Err(DefinitionError::Proxies(proxies.len()));
         }
-        let resolving: Vec<u64> = raw.resolvers.iter().map(|resolver| resolver.node).collect();
+        let (has_resolvers, listed) = (raw.resolvers.is_some(), raw.resolvers.unwrap_or_default());
+        let resolving: Vec<u64> = listed.iter().map(|resolver| resolver.node).collect();
         let resolving = ids("resolvers", &resolving)?;
-        let begins = raw.resolvers.into_iter().map(|resolver| resolver.begin.into_bytes());
+        let begins = listed.into_iter().map(|resolver| resolver.begin.into_bytes());
         let resolvers: Vec<(NodeId, Vec<u8>)> = resolving.into_iter().zip(begins).collect();
-        let is_first_whole = resolvers.first().is_some_and(|(_, begin)| begin.is_empty());
+        let is_first_whole =
+            resolvers.first().map_or(!has_resolvers, |(_, begin)| begin.is_empty());
         let is_in_order = resolvers.windows(2).all(|pair| pair[0].1 < pair[1].1);
         if !is_first_whole || !is_in_order || resolvers.len() > ROLES_MAX {
             return Err(DefinitionError::Resolvers);
@@ -433,6 +435,7 @@ tls_name = "node-2"
             ("leaders = [1, 2]", "leaders = []", "cluster_leaders"),
             ("leaders = [1, 2]", "leaders = [1, 1]", "cluster_leaders"),
             ("proxies = [1, 2]", "proxies = []", "cluster_proxies"),
+            ("resolvers = [{", "resolvers = [] # {", "cluster_resolvers"),
             ("begin = \"m\"", "begin = \"\"", "cluster_resolvers"),
             ("{ node = 1 }", "{ node = 1, begin = \"a\" }", "cluster_resolvers"),
             ("log_servers = [2, 1]", "log_servers = []", "cluster_log_servers"),

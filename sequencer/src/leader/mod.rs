@@ -112,10 +112,10 @@ pub use settings::ChangeStatus;
 pub struct Topology {
     /// The nodes that may lead. The sequencer runs on the leader's node.
     pub candidates: Vec<NodeId>,
-    /// The preferred node of each proxy.
+    /// The preferred node of each proxy. If it is empty, one proxy runs on the leader's node.
     pub proxies: Vec<NodeId>,
     /// The preferred node of each resolver, and the first key of its key shard. The first shard begins with
-    /// the empty key.
+    /// the empty key. If it is empty, one resolver runs on the leader's node.
     pub resolvers: Vec<(NodeId, Vec<u8>)>,
     /// The nodes with a log server, in placement order and without duplicates.
     pub log_servers: Vec<NodeId>,
@@ -141,6 +141,11 @@ impl Topology {
             spares: Vec::new(),
             domains: BTreeMap::new(),
         }
+    }
+
+    /// The numbers of proxies and of resolvers.
+    fn role_counts(&self) -> [usize; 2] {
+        [self.proxies.len().max(1), self.resolvers.len().max(1)]
     }
 
     /// All nodes of the topology, sorted and without duplicates.

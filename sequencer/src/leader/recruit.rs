@@ -72,7 +72,7 @@ impl Leader {
         let is_present = |node: &NodeId| whole.contains(node) || returning.contains(node);
         let seats = self.cluster.membership().seats.among(&placed);
         let configuration = seats.configuration();
-        let homes = resized(topology.proxies.clone(), configuration.proxy_count);
+        let homes = resized(topology.proxies.clone(), leader.node, configuration.proxy_count);
         // The epoch may switch to log servers that are being added.
         let added = self
             .liveness
@@ -84,7 +84,7 @@ impl Leader {
         let proxies =
             self.place_roles(cx, &homes, &needed.collect::<Vec<_>>(), self.liveness.shunned());
         let homes = topology.resolvers.iter().map(|(node, _)| *node).collect();
-        let homes = resized(homes, configuration.resolver_count);
+        let homes = resized(homes, leader.node, configuration.resolver_count);
         let needed = [&proxies[..], &[leader.node]].concat();
         let resolvers = self.place_roles(cx, &homes, &needed, &BTreeSet::new());
         let (proxies, resolvers) =
@@ -198,8 +198,12 @@ impl Leader {
     }
 }
 
-/// The homes of `count` roles. Those beyond the cluster file have none, and go to the least loaded nodes.
-fn resized(mut homes: Vec<NodeId>, count: Option<u8>) -> Vec<NodeId> {
+/// The homes of `count` roles. Without any in the cluster file, the first is beside the sequencer, which
+/// saves each version its round trips. Further ones have none, and go to the least loaded nodes.
+fn resized(mut homes: Vec<NodeId>, leader: NodeId, count: Option<u8>) -> Vec<NodeId> {
+    if homes.is_empty() {
+        homes.push(leader);
+    }
     homes.resize(count.map_or(homes.len(), usize::from), NodeId::ZERO);
     homes
 }
@@ -207,7 +211,7 @@ fn resized(mut homes: Vec<NodeId>, count: Option<u8>) -> Vec<NodeId> {
 /// Where a resolver's shard begins until balancing moves it: as in the file, or evenly by first byte.
 fn first_key(topology: &Topology, index: usize, count: usize) -> Vec<u8> {
     if index == 0 || count <= topology.resolvers.len() {
-        return topology.resolvers[index].1.clone();
+        return topology.resolvers.get(index).map(|(_, begin)| begin.clone()).unwrap_or_default();
     }
     vec![u8::try_from(index * 256 / count).expect("the index is below the count")]
 }

@@ -102,10 +102,11 @@ fn file_warnings(cx: &Cx<'_>, cluster: &Cluster, wanted: &Placement) -> Vec<Stri
     if configuration.file_checksum == Some(cluster.file_checksum(cx)) {
         return Vec::new();
     }
+    let [proxy_count, resolver_count] = topology.role_counts();
     let numbers = [
         ("replication", usize::from(topology.replication), Some(wanted.replication())),
-        ("proxies", topology.proxies.len(), configuration.proxy_count),
-        ("resolvers", topology.resolvers.len(), configuration.resolver_count),
+        ("proxies", proxy_count, configuration.proxy_count),
+        ("resolvers", resolver_count, configuration.resolver_count),
         (
             "min_replicas",
             cx.knobs.min_replicas as usize,

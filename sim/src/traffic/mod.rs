@@ -1,8 +1,8 @@
 //! Counts the messages and encoded bytes of a fault-free cluster with default knobs, under several loads.
 //!
-//! Roles are placed as `millrace cluster init` places them: every node is a log server and a leader
-//! candidate, the first nodes have the proxies, and n1 has the resolver. n1 also leads. Messages between
-//! the roles of one node are not counted, because they are never encoded.
+//! Every node is a log server and a leader candidate, the first nodes have the proxies, and n1 has the
+//! resolver. n1 also leads. Messages between the roles of one node are not counted, because they are never
+//! encoded.
 
 mod caller;
 mod meter;

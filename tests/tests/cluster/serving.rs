@@ -173,6 +173,30 @@ fn another_node_leads_when_the_leader_is_killed_and_nothing_is_lost_or_doubled()
 }
 
 #[test]
+fn the_proxy_and_the_resolver_of_a_file_without_them_follow_the_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    let roles = Roles { proxies: Vec::new(), replication: 3, ..Roles::all(3) };
+    let mut cluster = Cluster::serving(directory.path(), roles);
+    run(async {
+        let client = cluster.client(&[1, 2, 3]).await;
+        let stream = client.create_stream("s").await.unwrap();
+        let mut asked = 1;
+        for _ in 0..2 {
+            append(&client, stream, "x").await;
+            let leader = cluster.leader(asked);
+            let status = cluster.wait_for(leader, "its roles", |status| {
+                ["proxies", "resolvers"]
+                    .iter()
+                    .all(|role| status[role].as_array().map(Vec::len) == Some(1))
+            });
+            assert_eq!(client.cluster().await.unwrap().proxies.len(), 1, "{status}");
+            cluster.kill(leader);
+            asked = leader % 3 + 1;
+        }
+    });
+}
+
+#[test]
 fn a_leader_that_stops_hands_over() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::serving(directory.path(), apart());

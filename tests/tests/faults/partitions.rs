@@ -88,7 +88,7 @@ pub(super) fn in_testbed(nodes: u64, body: impl AsyncFnOnce(&mut Testbed)) {
 }
 
 impl Testbed {
-    /// Starts a cluster as `cluster init` would write it, with every node a candidate and a log server.
+    /// Starts a cluster with two proxies, and every node a candidate and a log server.
     pub(super) async fn start(&mut self, replication: u64, options: &[&str]) -> Place {
         self.cluster_count += 1;
         let name = format!("cluster-{}", self.cluster_count);

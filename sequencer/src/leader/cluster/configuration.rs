@@ -212,7 +212,7 @@ impl Cluster {
     /// A checksum of the values in the cluster file that `cluster configure` overrides.
     pub(in crate::leader) fn file_checksum(&self, cx: &Cx<'_>) -> u32 {
         let topology = &self.topology;
-        let counts = [topology.proxies.len(), topology.resolvers.len()].map(|count| count as u64);
+        let counts = topology.role_counts().map(|count| count as u64);
         let nodes = topology.log_servers.iter().map(|node| node.0);
         let values = [u64::from(topology.replication)].into_iter().chain(counts).chain(nodes);
         let values = values.chain(file_minimum(cx).map(u64::from));

@@ -21,7 +21,6 @@ use crate::definition::Definition;
 use crate::register::{CLUSTER_NAME, RegisterUrl};
 
 const REPLICATION: usize = 3;
-const PROXIES: usize = 2;
 const ADMIN: &str = "admin";
 const POLICY: &str = "\
 # Who may do what. A principal is the name of a client certificate, or a SASL user.
@@ -108,8 +107,6 @@ impl InitArgs {
             setting("cluster", self.name.as_str()),
             setting("register", self.register.reveal()),
             setting("leaders", ids.clone()),
-            setting("proxies", ids[..ids.len().min(PROXIES)].to_vec()),
-            "resolvers = [{ node = 1 }]\n".to_owned(),
             setting("log_servers", ids.clone()),
             setting("replication", replication),
         ];

@@ -140,7 +140,7 @@ pub(super) fn run(args: &StartLocalArgs, output: Output) -> Result<Exit> {
     let directory = given.context("no data directory")?;
     common::durable::create_dir_all(directory).with_context(|| directory.display().to_string())?;
     let directory = directory.canonicalize()?;
-    let definition = make(args, &directory)?;
+    let definition = make(args, &directory, "")?;
     let args = &args.with_addresses(definition.nodes.len())?;
     block_on(async {
         let (lines, mut serving) = mpsc::unbounded_channel();
@@ -177,7 +177,9 @@ pub(crate) fn create(spec: bench::ClusterSpec, directory: &Path) -> Result<Vec<S
         register: spec.register,
         ..StartLocalArgs::default()
     };
-    Ok(make(&args, directory)?.nodes.into_iter().map(|node| node.address).collect())
+    // A proxy or resolver on the leader's node could not be killed by itself.
+    let roles = format!("proxies = [1, {}]\nresolvers = [{{ node = 1 }}]\n", spec.nodes.min(2));
+    Ok(make(&args, directory, &roles)?.nodes.into_iter().map(|node| node.address).collect())
 }
 
 /// Prints when all nodes serve; returns when asked to stop, or when none is left.
@@ -293,14 +295,14 @@ fn tell(
 ///
 /// # Errors
 /// When it can't be made, or is another one.
-fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition> {
+fn make(args: &StartLocalArgs, directory: &Path, roles: &str) -> Result<Definition> {
     let file = directory.join(DEFINITION_FILE);
     let wrong = |what: String| Failure::usage(what);
     if !file.exists() {
         let stems: Vec<_> =
             (1..=args.nodes + JOINERS).map(|id| (stem(id), vec![stem(id)])).collect();
         make_development_cluster(&development_tls(directory), &stems)?;
-        let text = definition_text(args, directory)?;
+        let text = definition_text(args, directory, roles)?;
         // Checked before it is there.
         Definition::parse(&text, directory).map_err(|error| wrong(error.to_string()))?;
         let beside = directory.join("cluster.toml.new");
@@ -325,7 +327,8 @@ fn make(args: &StartLocalArgs, directory: &Path) -> Result<Definition> {
     Ok(definition)
 }
 
-fn definition_text(args: &StartLocalArgs, directory: &Path) -> Result<String> {
+/// `roles` has further lines.
+fn definition_text(args: &StartLocalArgs, directory: &Path, roles: &str) -> Result<String> {
     let count = args.nodes;
     let list = |ids: std::ops::RangeInclusive<u64>| format!("{:?}", Vec::from_iter(ids));
     let register = match &args.register {
@@ -348,14 +351,12 @@ fn definition_text(args: &StartLocalArgs, directory: &Path) -> Result<String> {
          cluster = \"local\"\n\
          register = {}\n\
          leaders = {}\n\
-         proxies = {}\n\
-         resolvers = [{{ node = 1 }}]\n\
+         {roles}\
          log_servers = {}\n\
          replication = {replication}\n\
          ca = \"tls/ca.pem\"\n",
         quoted(&register),
         list(1..=count),
-        list(1..=count.min(2)),
         list(count - log_servers + 1..=count),
     );
     for (id, port) in (1..=count).zip(ports) {
