@@ -160,7 +160,7 @@ impl Follower<'_> {
         let rows = rows.as_mut().expect("they are loaded");
         for batch in &pulled.batches {
             batch.runs().try_for_each(|run| rows.apply(&run, self.shared.db.clock().now()))?;
-            rows.end_version();
+            rows.apply_pending_delete();
         }
         *through = pulled.through;
         Ok(())
@@ -199,8 +199,8 @@ struct Loader<'a> {
 
 impl SnapshotSink for Loader<'_> {
     fn begin(&mut self, through: Version) -> Result<(), Error> {
+        self.rows.apply_pending_delete();
         if core::mem::take(&mut self.rows.floor) > Version::ZERO {
-            self.rows.end_version();
             self.rows.engine.clear()?;
         }
         self.rows.direct_through = through;
@@ -220,7 +220,7 @@ impl SnapshotSink for Loader<'_> {
 
     fn end(&mut self) {
         if self.rows.direct_through > Version::ZERO {
-            self.rows.end_version();
+            self.rows.apply_pending_delete();
             self.rows.floor = self.rows.direct_through;
             self.rows.write_state();
             self.rows.flush();

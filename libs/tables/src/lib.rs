@@ -13,6 +13,7 @@
 mod engine;
 mod expiry;
 mod follower;
+mod recent;
 mod rows;
 mod server;
 mod table;

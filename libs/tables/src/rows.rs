@@ -10,7 +10,6 @@
 use core::cmp::Ordering;
 use core::ops::Bound;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes};
 use client::{Error, RecordRun, row};
@@ -20,19 +19,17 @@ use common::table::BOUND_BYTES_MAX;
 use common::{Code, Position, Version};
 
 use crate::Engine;
+use crate::recent::RecentChanges;
 
 const FORMAT: u8 = 1;
 const ROW_PREFIX: &[u8] = b"r";
 /// Follows all rows.
 const STATE_KEY: &[u8] = b"s";
-/// Memory beside the key and value, here and in an engine's write buffer.
-const CHANGE_OVERHEAD_BYTES: usize = 256;
+/// Memory beside the key and value in an engine's write buffer.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 
 /// Tells the log of this cluster from that of another, and from itself before a restore.
 pub(crate) type HistoryId = [u64; 2];
-/// `None` is a delete.
-type Changes = VecDeque<(Position, Option<Bytes>)>;
 
 pub(crate) struct VersionedRows {
     pub(crate) engine: Box<dyn Engine>,
@@ -43,12 +40,9 @@ pub(crate) struct VersionedRows {
     /// Records through this version go straight to the engine.
     pub(crate) direct_through: Version,
     pub(crate) unflushed_bytes: usize,
-    recent: BTreeMap<Bytes, Changes>,
-    recent_bytes: usize,
-    /// Each recent change's version, time of arrival and key, in order.
-    queue: VecDeque<(Version, Duration, Bytes)>,
-    /// The row that the previous record deleted.
-    deleted: Option<(Bytes, Bytes)>,
+    recent: RecentChanges,
+    /// The previous record, if it is a delete. It waits, because only a partial put after it needs the row.
+    pending_delete: Option<(Bytes, Position, Duration)>,
 }
 
 impl VersionedRows {
@@ -67,19 +61,18 @@ impl VersionedRows {
             floor: Version(floor.unwrap_or(0)),
             direct_through: Version::ZERO,
             unflushed_bytes: 0,
-            recent: BTreeMap::new(),
-            recent_bytes: 0,
-            queue: VecDeque::new(),
-            deleted: None,
+            recent: RecentChanges::default(),
+            pending_delete: None,
         })
     }
 
     /// All records through `at` must be applied.
-    pub(crate) fn read(&self, query: &RowQuery, at: Version) -> Result<Rows, Error> {
+    pub(crate) fn read(&mut self, query: &RowQuery, at: Version) -> Result<Rows, Error> {
+        let floor = self.floor;
         let too_old = || {
             Error::new(
                 Code::TooOld,
-                format!("{at} is too old; the node has the table from {} on", self.floor),
+                format!("{at} is too old; the node has the table from {floor} on"),
             )
         };
         if query.is_key() {
@@ -96,11 +89,9 @@ impl VersionedRows {
         if end.is_some_and(|end| end <= begin) {
             return Ok(Rows::default());
         }
-        let recent = self.recent.range::<Bytes, _>((
-            Bound::Included(begin),
-            end.map_or(Bound::Unbounded, Bound::Excluded),
-        ));
-        let recent = recent.filter_map(|(key, changes)| Some((key, row_at(key, changes, at)?)));
+        let recent = self
+            .recent
+            .range((Bound::Included(begin), end.map_or(Bound::Unbounded, Bound::Excluded)), at);
         let stored = self.engine.range(
             row_key(begin),
             end.map_or(STATE_KEY.to_vec(), |end| row_key(end)),
@@ -118,57 +109,48 @@ impl VersionedRows {
     /// Applies the next records, as a `client::View` does.
     pub(crate) fn apply(&mut self, run: &RecordRun, now: Duration) -> Result<(), Error> {
         for record in run.records() {
-            let (record, deleted) = (record?.1.share(&run.encoded), self.deleted.take());
+            let record = record?.1.share(&run.encoded);
             if record.key.len() >= BOUND_BYTES_MAX {
                 let detail = format!("nodes serve only keys below {BOUND_BYTES_MAX} bytes");
                 return Err(Error::new(Code::Unsupported, detail));
             }
-            let current =
-                || self.get(&record.key, Version::MAX).map(|row| row.map(|row| row.value));
-            let value = match record.op {
-                Op::Put if row::is_partial(&record) => {
-                    Some(row::apply_partial(&record, deleted, current()?))
-                }
-                Op::Put => Some(record.value),
-                Op::Delete => {
-                    self.deleted = current()?.map(|value| (record.key.clone(), value));
-                    None
-                }
-                // A table's only append is a truncate.
-                Op::Append => {
-                    self.truncate(run.position.version)?;
-                    continue;
-                }
+            let is_partial = record.op == Op::Put && row::is_partial(&record);
+            let deleted = match self.pending_delete.clone().filter(|_| is_partial) {
+                Some((key, ..)) => self.current(&key)?.map(|value| (key, value)),
+                None => None,
             };
-            self.change(&record.key, run.position, value.as_deref(), now);
+            self.apply_pending_delete();
+            match record.op {
+                Op::Put if is_partial => {
+                    let value = row::apply_partial(&record, deleted, self.current(&record.key)?);
+                    self.change(&record.key, run.position, Some(&value), now);
+                }
+                Op::Put => self.change(&record.key, run.position, Some(&record.value), now),
+                Op::Delete => self.pending_delete = Some((record.key, run.position, now)),
+                // A table's only append is a truncate.
+                Op::Append => self.truncate(run.position.version)?,
+            }
         }
         Ok(())
     }
 
-    /// A row moves to another key only within a version.
-    pub(crate) fn end_version(&mut self) {
-        self.deleted = None;
+    /// Must end each version: a row moves to another key only within one.
+    pub(crate) fn apply_pending_delete(&mut self) {
+        if let Some((key, position, arrived)) = self.pending_delete.take() {
+            self.change(&key, position, None, arrived);
+        }
     }
 
     /// Moves whole versions to the engine: those that arrived before a time, and more until the rest fits.
     pub(crate) fn store_oldest(&mut self, arrived_before: Duration, bytes_max: usize) {
-        while let Some((_, _, key)) = self.queue.pop_front_if(|(version, arrived, _)| {
-            *version <= self.floor || *arrived < arrived_before || self.recent_bytes > bytes_max
-        }) {
-            let changes = self.recent.get_mut(&key).expect("a queued key has changes");
-            let (position, value) = changes.pop_front().expect("one for each entry of the queue");
-            if changes.is_empty() {
-                self.recent.remove(&key);
-            }
-            self.recent_bytes -=
-                CHANGE_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.store(&key, position, value.as_deref());
+        for change in self.recent.take_oldest(self.floor, arrived_before, bytes_max) {
+            self.store(change.key(), change.position, change.value());
         }
     }
 
     /// Lets the next flush be resumed from. The engine must have whole versions.
     pub(crate) fn write_state(&mut self) {
-        let next = self.queue.front().map_or(Version::MAX, |(version, ..)| *version);
+        let next = self.recent.oldest_version().unwrap_or(Version::MAX);
         assert!(next > self.floor, "{next} is in memory, and the engine is at {}", self.floor);
         let state = [&self.state_prefix[..], &self.floor.0.to_be_bytes()].concat();
         self.engine.write(STATE_KEY, Some(&state));
@@ -179,8 +161,12 @@ impl VersionedRows {
         self.unflushed_bytes = 0;
     }
 
-    fn get(&self, key: &Bytes, at: Version) -> Result<Option<Row>, Error> {
-        if let Some(row) = self.recent.get(key).and_then(|changes| row_at(key, changes, at)) {
+    fn current(&mut self, key: &Bytes) -> Result<Option<Bytes>, Error> {
+        Ok(self.get(key, Version::MAX)?.map(|row| row.value))
+    }
+
+    fn get(&mut self, key: &Bytes, at: Version) -> Result<Option<Row>, Error> {
+        if let Some(row) = self.recent.get(key, at) {
             return Ok(row);
         }
         self.engine.get(&row_key(key))?.map(|value| decode(key.clone(), value)).transpose()
@@ -190,14 +176,7 @@ impl VersionedRows {
         if position.version <= self.direct_through {
             return self.store(key, position, value);
         }
-        self.recent_bytes += CHANGE_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
-        // Copies, because a slice would keep its whole pull response in memory.
-        let (key, value) = (Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
-        self.queue.push_back((position.version, now, key.clone()));
-        self.recent
-            .entry(key)
-            .or_insert_with(|| Changes::with_capacity(1))
-            .push_back((position, value));
+        self.recent.push(key, position, value, now);
     }
 
     fn store(&mut self, key: &[u8], position: Position, value: Option<&[u8]>) {
@@ -205,21 +184,14 @@ impl VersionedRows {
         self.unflushed_bytes +=
             WRITE_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Vec::len);
         self.engine.write(&row_key(key), value.as_deref());
-        self.floor = position.version;
+        self.floor = self.floor.max(position.version);
     }
 
     fn truncate(&mut self, version: Version) -> Result<(), Error> {
-        (self.recent, self.recent_bytes, self.queue) = Default::default();
+        self.recent = RecentChanges::default();
         self.floor = version;
         self.engine.clear()
     }
-}
-
-/// `None` if the key has no change through `at`, and `Some(None)` if it is deleted.
-fn row_at(key: &Bytes, changes: &Changes, at: Version) -> Option<Option<Row>> {
-    let count = changes.partition_point(|(position, _)| position.version <= at);
-    let (position, value) = changes[count.checked_sub(1)?].clone();
-    Some(value.map(|value| Row::new(key.clone(), value, position)))
 }
 
 /// `first` is how a key compares with those that follow it.

@@ -89,7 +89,7 @@ impl Table {
 
     fn try_read(&mut self, read: &ReadRows) -> Option<Result<Rows, Error>> {
         let rows =
-            self.rows.as_ref().filter(|_| read.version <= self.through && self.damage.is_none())?;
+            self.rows.as_mut().filter(|_| read.version <= self.through && self.damage.is_none())?;
         if let Err(refusal) =
             self.forks.iter().try_for_each(|fork| fork.check_position(read.version))
         {
