@@ -290,7 +290,9 @@ async fn open_cursors(
         let opened =
             cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, floor, .. }| {
                 let is_main = Some(id) == cursors.prefix_stream();
-                let position = position.or(progress.covered.get(&id).map(|of| floor.max(*of)));
+                // A caller that starts after a version has accepted the trims through it.
+                let accepted = floor.min(start.given());
+                let position = position.or(progress.covered.get(&id).map(|of| accepted.max(*of)));
                 match (start, progress.main.filter(|_| is_main).or(position)) {
                     (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
                         let moved = |of: SnapshotCursor| match earlier {
