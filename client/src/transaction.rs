@@ -39,6 +39,8 @@ pub(crate) enum IdChoice {
     Caller(IdempotencyId),
     /// The caller's id, which the caller guarantees to be unused.
     CallerFresh(IdempotencyId),
+    /// Like `Caller`, after a lookup through this version.
+    CallerUnused(IdempotencyId, Version),
     /// No id, so an unknown outcome cannot be resolved.
     None,
 }
@@ -224,6 +226,18 @@ impl Transaction {
     /// Sets an idempotency id that the caller knows to be unused, which saves the lookup.
     pub const fn fresh_idempotency_id(&mut self, id: IdempotencyId) -> &mut Self {
         self.id = IdChoice::CallerFresh(id);
+        self
+    }
+
+    /// Like [`Transaction::idempotency_id`], for an id that is unused through a recent committed version.
+    /// That saves a transaction without reads the lookup.
+    #[doc(hidden)]
+    pub const fn unused_idempotency_id(
+        &mut self,
+        id: IdempotencyId,
+        through: Version,
+    ) -> &mut Self {
+        self.id = IdChoice::CallerUnused(id, through);
         self
     }
 

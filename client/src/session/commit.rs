@@ -111,7 +111,7 @@ impl Session {
         });
         let commit = self.commits.get_mut(&key).expect("an attempt of a commit that is there");
         assert!(commit.cannot_have_committed(), "{key:?} begins again in {:?}", commit.phase);
-        if commit.request.id.is_some() && !commit.pinned {
+        if commit.request.id.is_some() && !commit.pinned && !commit.is_checked {
             let Some((version, _)) = fresh else {
                 commit.phase = Phase::Version;
                 return self.request_id_read_version(cx);
@@ -156,14 +156,16 @@ impl Session {
             IdChoice::Session | IdChoice::CallerFresh(_) | IdChoice::None => read_version,
             // A concurrent call may be using the caller's id. If ids that recent have expired, the outcome is
             // unknown. For older uses, the caller is responsible for staying within the id TTL.
-            IdChoice::Caller(_) if commit.attempts == 0 => {
+            IdChoice::Caller(_) | IdChoice::CallerUnused(..) if commit.attempts == 0 => {
                 let began = commit.began.version(cx, self.cluster.epoch(), read_version);
                 began.minus_saturating(OTHER_CALL_VERSIONS)
             }
-            IdChoice::Caller(_) => commit.absent_through,
+            IdChoice::Caller(_) | IdChoice::CallerUnused(..) => commit.absent_through,
         };
         commit.absent_through = commit.absent_through.max(unused_through);
-        if let (IdChoice::Caller(id), false) = (commit.id, commit.is_checked) {
+        if let (IdChoice::Caller(id) | IdChoice::CallerUnused(id, _), false) =
+            (commit.id, commit.is_checked)
+        {
             commit.phase = Phase::Check;
             let at_least = commit.request.read_version;
             let deadline = Some(commit.deadline);

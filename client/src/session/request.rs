@@ -43,7 +43,12 @@ impl Session {
         deadline: Option<Time>,
     ) -> Key {
         let (key, number) = (self.key(), self.number_request());
-        let rotation = if matches!(ask, Ask::Rows(..)) { self.table_rotation } else { 0 };
+        let rotation = match ask {
+            Ask::Rows(..) => self.table_rotation,
+            // All replicas share the lookups. The last byte varies in random ids and in counters.
+            Ask::FindId { id, .. } => id.0[15].into(),
+            _ => 0,
+        };
         self.asked.insert(number, key);
         self.requests.insert(
             key,

@@ -1,5 +1,6 @@
 //! Connecting, and the calls of a connection.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -96,6 +97,10 @@ impl Database {
 
     fn attempts(&self, options: Options) -> Result<Attempts> {
         Attempts::new(&self.0, sdk::Database::attempts, options)
+    }
+
+    fn new_idempotency_id(&self) -> Result<Cow<'static, [u8]>> {
+        Ok(self.0.get()?.new_idempotency_id().to_vec().into())
     }
 
     fn latest_version(&self) -> Result<Call> {

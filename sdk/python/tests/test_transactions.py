@@ -175,6 +175,13 @@ def test_an_idempotency_id_commits_once(db, stream):
     assert values(db.pull(stream)) == [b"a"]
 
 
+def test_a_new_idempotency_id_commits_once(db, stream):
+    db.append(stream, "a")
+    request = db.new_idempotency_id()
+    assert [db.append(stream, "b", idempotency_id=request).is_repeat for _ in range(2)] == [False, True]
+    assert values(db.pull(stream)) == [b"a", b"b"]
+
+
 def test_errors_carry_their_codes(node, db, table, stream):
     with fails("bad_name"):
         db.table("a b")

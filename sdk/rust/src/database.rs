@@ -17,7 +17,7 @@ use futures_util::future::{BoxFuture, Either, select};
 
 use crate::consume::Subscriptions;
 use crate::gateway::RowSource;
-use crate::retry::{Queues, Requests};
+use crate::retry::{NewIds, Queues, Requests};
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
 
@@ -64,6 +64,7 @@ pub(crate) struct Shared {
     pub(crate) tables: Mutex<BTreeMap<StreamId, Table>>,
     pub(crate) read_versions: ReadVersions,
     pub(crate) queues: Queues,
+    pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) requests: Requests,
     pub(crate) row_source: Mutex<Option<RowSource>>,
@@ -88,6 +89,7 @@ impl Database {
             tables: Mutex::default(),
             read_versions: ReadVersions::default(),
             queues: Queues::default(),
+            new_ids: Mutex::default(),
             subscriptions: Subscriptions::default(),
             requests: Requests::default(),
             row_source: Mutex::default(),

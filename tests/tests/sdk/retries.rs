@@ -135,6 +135,25 @@ fn an_idempotency_id_commits_once_and_forbids_reads() {
 }
 
 #[test]
+fn a_new_id_commits_once_even_if_another_process_uses_it_first() {
+    with_node(async |node, db| {
+        let other = connect(node).await;
+        let append = async |db: &Database, id| {
+            let (stream, options) =
+                (db.stream("s").await.unwrap(), RunOptions::new().idempotency_id(id));
+            let committed = db.run_with(options, async |tx| tx.append(&stream, "x")).await.unwrap();
+            (committed.offset(&stream).unwrap().0, committed.is_repeat)
+        };
+        assert_eq!(append(&db, db.new_idempotency_id()).await, (0, false));
+        let [own, shared] = [(); 2].map(|()| db.new_idempotency_id());
+        assert_eq!(append(&other, shared).await, (1, false));
+        assert_eq!(append(&db, own).await, (2, false));
+        assert_eq!(append(&db, shared).await, (1, true));
+        assert_eq!(append(&db, own).await, (2, true));
+    });
+}
+
+#[test]
 fn a_cancelled_range_deletion_dooms_its_transaction() {
     with_node(async |_, db| {
         let table = db.table("t").await.unwrap();

@@ -89,9 +89,16 @@ impl Commit {
         let Sealed { mut request, id, repeat, pinned, bytes } = sealed;
         request.id = match id {
             IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
-            IdChoice::Caller(id) | IdChoice::CallerFresh(id) => Some(id),
+            IdChoice::Caller(id) | IdChoice::CallerFresh(id) | IdChoice::CallerUnused(id, _) => {
+                Some(id)
+            }
             IdChoice::None => None,
         };
+        let unused_through = match id {
+            IdChoice::CallerUnused(_, through) if !pinned => Some(through),
+            _ => None,
+        };
+        request.read_version = unused_through.unwrap_or(request.read_version);
 
         Self {
             owner,
@@ -109,9 +116,9 @@ impl Commit {
             timeouts: 0,
             fenced: false,
             is_in_doubt: false,
-            is_checked: false,
+            is_checked: unused_through.is_some(),
             asked: None,
-            absent_through: Version::ZERO,
+            absent_through: unused_through.unwrap_or_default(),
             began,
         }
     }
@@ -166,6 +173,6 @@ impl Commit {
     }
 
     pub(super) const fn has_callers_id(&self) -> bool {
-        matches!(self.id, IdChoice::Caller(_) | IdChoice::CallerFresh(_))
+        !matches!(self.id, IdChoice::Session | IdChoice::None)
     }
 }

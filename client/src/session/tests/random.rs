@@ -84,6 +84,10 @@ impl Run {
                 kind = Kind::AtMostOnce;
             }
             3 => _ = transaction.report_conflicts(),
+            4 => {
+                _ = transaction
+                    .unused_idempotency_id(IdempotencyId(rng.bytes16()), self.read_version)
+            }
             _ => {}
         }
         (transaction, kind)

@@ -263,6 +263,30 @@ fn an_id_commits_once_whoever_asks() {
 }
 
 #[test]
+fn an_id_that_was_unused_at_a_recent_version_is_looked_up_only_after_a_conflict_or_a_failover() {
+    let mut fake = Fake::connected(7);
+    let before = elsewhere(&mut fake, b"z", None);
+    let with_id = |id| {
+        let mut transaction = line();
+        transaction.unused_idempotency_id(IdempotencyId([id; 16]), before);
+        transaction
+    };
+    let used = elsewhere(&mut fake, b"z", Some(IdempotencyId([9; 16])));
+    fake.lose.push("FindId");
+    commit(&mut fake, 1, with_id(8));
+    let first = committed(&mut fake, 1);
+    assert_eq!(core::mem::take(&mut fake.lose), ["FindId"]);
+
+    commit(&mut fake, 2, with_id(9));
+    assert_eq!(committed(&mut fake, 2).position.version, used);
+    fake.recover();
+    commit(&mut fake, 3, with_id(8));
+    assert_eq!(committed(&mut fake, 3), first);
+    commit(&mut fake, 4, with_id(7));
+    assert!(committed(&mut fake, 4).position > first.position);
+}
+
+#[test]
 fn without_an_id_an_unknown_outcome_stays_unknown() {
     let mut fake = Fake::connected(8);
     let mut transaction = line();

@@ -190,6 +190,11 @@ class Database(_Runner, _Closing):
     expire_rows = _method(aio.Database.expire_rows)
     trim = _method(aio.Database.trim)
     delete = _method(aio.Database.delete)
+    _inner: aio.Database
+
+    def new_idempotency_id(self) -> bytes:
+        """A random `idempotency_id`. On a busy connection, its first commit saves a round trip."""
+        return self._inner.new_idempotency_id()
 
 
 connect = with_mode(_then(open_database, lambda opening: Database(_finish(opening))), is_blocking=True)

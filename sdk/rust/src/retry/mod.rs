@@ -6,6 +6,7 @@
 //!
 //! The rare steps are boxed, because every call would otherwise allocate and copy room for them.
 
+mod new_ids;
 mod priority;
 mod queue;
 mod refresh;
@@ -16,6 +17,7 @@ use core::time::Duration;
 
 use common::{Backoff, IdempotencyId, Refusal};
 
+pub(crate) use self::new_ids::NewIds;
 use self::priority::Priority;
 pub(crate) use self::queue::Queues;
 use self::queue::Turn;
@@ -26,7 +28,7 @@ use crate::range::ConflictRange;
 use crate::transaction::{Buffer, Read};
 use crate::{
     Code, Database, Error, Offset, Position, Result, Service, Stream, StreamId, Transaction,
-    Version,
+    Version, lock,
 };
 
 /// A commit that takes longer has waited for the cluster, which says nothing about the next attempt.
@@ -270,13 +272,22 @@ impl Attempts {
             return Err(Failure::conflict(error, &buffer, &[read]));
         }
         let mut request = buffer.take_request(self.db.0.knobs.transaction_ranges_max);
-        let repeat = self.id.map(|id| request.idempotency_id(id).watch_repeat());
+        let repeat = self.id.map(|id| {
+            match lock(&self.db.0.new_ids).take(id, self.db.0.clock.now()) {
+                Some(unused_through) => request.unused_idempotency_id(id, unused_through),
+                None => request.idempotency_id(id),
+            }
+            .watch_repeat()
+        });
         let closure_took = self.db.0.clock.now().saturating_sub(began);
         self.priority.give_way(&self.db, &buffer, closure_took, self.patience()).await;
         let sent_at = self.db.0.clock.now();
         let error = match self.send_refreshing(&buffer, request).await {
             Ok(client::Committed { position, offsets, .. }) => {
                 let is_repeat = repeat.is_some_and(|repeat| repeat.happened());
+                if !is_repeat {
+                    lock(&self.db.0.new_ids).note_commit(position.version, self.db.0.clock.now());
+                }
                 return Ok(Committed {
                     value,
                     version: position.version,
@@ -443,7 +454,7 @@ impl RunOptions {
 
     /// Commits at most once under this id, across the calls and processes of one principal, for ten minutes.
     /// A repeated call gets the first commit's version and offsets, or [`Code::IdReused`] if it writes to
-    /// other streams.
+    /// other streams. [`Database::new_idempotency_id`] makes the cheapest ids.
     ///
     /// The transaction cannot read, because a repeated call would see the first one's writes and decide
     /// otherwise. Let such a transaction check for its id in a row, and write that row.

@@ -202,6 +202,10 @@ class Database(Runner, Closing):
         service, feed = await wait(self._handle.service(name, sources, mark))
         return Service(service), Feed(feed, Decoder(sources))
 
+    def new_idempotency_id(self) -> bytes:
+        """A random `idempotency_id`. On a busy connection, its first commit saves a round trip."""
+        return self._handle.new_idempotency_id()
+
     async def latest_version(self) -> int:
         """A version that includes every commit acknowledged before this call."""
         return await wait(self._handle.latest_version())
