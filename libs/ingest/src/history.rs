@@ -2,8 +2,9 @@
 //!
 //! A fact is appended in the commit of a position, and never changes. The stream is created for the first.
 //!
-//! A run that finds too many facts *compacts* them: it appends a summary of the oldest, which assumes all that
-//! they could have said, and a copy of the others. Then it trims the rest. Release 0.3.0 reads that correctly.
+//! A run that finds too many facts *compacts* them: it appends a summary of the oldest, which assumes all
+//! that they could have said, and a copy of the others. Then it trims the rest. Release 0.3.0 reads that
+//! correctly.
 
 use anyhow::{Context, Result};
 use client::Transaction;

@@ -343,8 +343,8 @@ impl Problems<'_> {
             let what = format!(
                 "Kafka {budget} use {percent} % of their budget; at 100 %, new ones are refused"
             );
-            let action = "Delete unused groups and topics, and stop the clients that keep making new group ids or \
-                          transactional ids. Idle producers and transactional ids only expire.";
+            let action = "Delete unused groups and topics, and stop the clients that keep making new \
+                group ids or transactional ids. Idle producers and transactional ids only expire.";
             self.add(Level::Warning, "kafka_state_large", what, action);
         }
     }
