@@ -103,6 +103,7 @@ S3_ENV = {"AWS_ACCESS_KEY_ID": "millrace", "AWS_SECRET_ACCESS_KEY": "backup-secr
 CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLICT_WORKLOADS]
 BENCHMARKS = {
     "compare": Benchmark(25, "cargo java venv postgres", module("compare"), tables.compare),
+    "replicated": Benchmark(3, "", module("replicated"), tables.replicated),
     "pauses": Benchmark(
         2, "cargo root postgres", ignored_tests("faults::pauses::after_kills"), tables.pauses
     ),
@@ -144,6 +145,7 @@ SETTINGS = {
         "--rounds 5 --kafka-partitions 16",
         "--rounds 1 --seconds 0.2 --jvm-warm-up-seconds 0 --workloads append-1",
     ),
+    "replicated": ("--rounds 3", "--rounds 1"),
     "kafka": ("--memory-seconds 0 --records 200000", "--memory-seconds 0 --records 2000 --partitions 1"),
     "drain": ("--rows 200000", "--rows 2000"),
     "large-transaction": ("--megabytes 500", "--megabytes 60"),

@@ -18,7 +18,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     option("--kafka-partitions", type=positive, default=1, metavar="N", help="default: 1, for one order")
     option("--client-threads", type=positive, default=1, metavar="N", help="of the generator; default: 1")
     option("--results", type=Path, default=TARGET / "compare", metavar="DIR", help="for table, JSON and plot")
-    option = parser.add_argument_group("compare and mtu").add_argument
+    option = parser.add_argument_group("compare, mtu and replicated").add_argument
     option("--rounds", type=positive, default=3, metavar="N", help="default: 3")
     option("--transport", nargs="+", choices=("quic", "tcp"), default=[""], help="Millrace's address schemes")
     option("--serve-arguments", default="", metavar="WORDS", help="as in --serve-arguments='--knob a=1'")

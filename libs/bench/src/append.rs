@@ -1,4 +1,4 @@
-//! Durable appends in closed loops: one record a commit, or many.
+//! Durable appends or puts in closed loops: one record a commit, or many.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,12 +9,20 @@ use bytes::Bytes;
 use cli_support::output::{Output, progress};
 use client::Transaction;
 use client::async_client::Client;
-use common::StreamId;
+use common::{Prng, StreamId};
+use millrace_client::{Database, Limits, RunOptions, Table};
 use serde_json::json;
 
 use super::accounts::Costs;
 use super::{Latencies, LoadArgs, Target, close_clients, extend, open_clients, round};
 use crate::streams::ensure_stream;
+
+/// One connection, and where it writes.
+#[derive(Clone)]
+enum Writer {
+    Stream(Client, StreamId),
+    Table { db: Database, table: Table, key_count: u64 },
+}
 
 /// Runs `append`, or `batch` with many records.
 pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Output) -> Result<()> {
@@ -22,9 +30,12 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
     for clients in &load.clients {
         let connections = load.connections.clamp(1, *clients);
         let handles = open_clients(&target.connect, connections).await?;
-        let stream = ensure_stream(&handles[0], "bench/append").await?;
+        let mut writers = Vec::new();
+        for client in &handles {
+            writers.push(Writer::open(client, load.table_keys).await?);
+        }
         let (latencies, costs) =
-            measure(&target, &handles, *clients, (stream, records, size), load).await?;
+            measure(&target, &writers, *clients, (records, size), load).await?;
         let seconds = load.seconds as f64;
         let acks_per_s = latencies.count() as f64 / seconds;
         let mb_per_s = costs.bytes_written as f64 / seconds / 1e6;
@@ -56,16 +67,17 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
 
 async fn measure(
     target: &Target,
-    handles: &[Client],
+    writers: &[Writer],
     clients: usize,
-    (stream, records, size): (StreamId, u64, usize),
+    (records, size): (u64, usize),
     load: &LoadArgs,
 ) -> Result<(Latencies, Costs)> {
     let bar = progress("appending", 0);
     let value = Bytes::from(vec![b'x'; size]);
     let latencies = Rc::new(RefCell::new(Latencies::default()));
     let start = |caller: usize, (begin, end): (Instant, Instant)| {
-        let client = handles[caller % handles.len()].clone();
+        let writer = writers[caller % writers.len()].clone();
+        let mut prng = Prng::derive(1, "bench.append", caller as u64);
         let (value, latencies, bar) = (value.clone(), Rc::clone(&latencies), bar.clone());
         tokio::task::spawn_local(async move {
             loop {
@@ -73,11 +85,7 @@ async fn measure(
                 if sent >= end {
                     return anyhow::Ok(());
                 }
-                let mut transaction = Transaction::new();
-                for _ in 0..records {
-                    transaction.append(stream, value.clone());
-                }
-                client.commit(transaction).await?;
+                writer.commit(records, &value, &mut prng).await?;
                 let now = Instant::now();
                 if sent >= begin && now <= end {
                     latencies.borrow_mut().record(now - sent);
@@ -89,4 +97,36 @@ async fn measure(
     let costs = target.measure(load, clients, start).await?;
     bar.finish_and_clear();
     Ok((latencies.take(), costs))
+}
+
+impl Writer {
+    async fn open(client: &Client, table_keys: Option<u64>) -> Result<Self> {
+        let Some(key_count) = table_keys else {
+            return Ok(Self::Stream(client.clone(), ensure_stream(client, "bench/append").await?));
+        };
+        let db = Database::on_client(client.clone(), Limits::default()).await?;
+        Ok(Self::Table { table: db.table("bench/rows").await?, db, key_count })
+    }
+
+    async fn commit(&self, records: u64, value: &Bytes, prng: &mut Prng) -> Result<()> {
+        match self {
+            Self::Stream(client, stream) => {
+                let mut transaction = Transaction::new();
+                for _ in 0..records {
+                    transaction.append(*stream, value.clone());
+                }
+                client.commit(transaction).await?;
+            }
+            Self::Table { db, table, key_count } => {
+                let keys =
+                    Vec::from_iter((0..records).map(|_| prng.below(*key_count).to_be_bytes()));
+                let options = RunOptions::new().idempotency_id(db.new_idempotency_id());
+                db.run_with(options, async |tx| {
+                    keys.iter().try_for_each(|key| tx.put(table, key, value))
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
 }

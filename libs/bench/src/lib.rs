@@ -208,6 +208,9 @@ pub struct LoadArgs {
     /// Warm-up seconds per run.
     #[arg(long, default_value_t = 1)]
     warm_up_seconds: u64,
+    /// For append and batch: puts rows with so many random keys into a table, with an id for each commit.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    table_keys: Option<u64>,
 }
 
 /// The node under measurement; one of our own ends with it.
@@ -325,6 +328,9 @@ pub fn run(verb: &BenchVerb, create_cluster: CreateCluster, output: Output) -> R
             block_on(append::run(load, *records, *size, output))
         }
         BenchVerb::Tail(args) => block_on(tail::run(args, output)),
+        BenchVerb::Txn { load, .. } if load.table_keys.is_some() => {
+            Err(Failure::usage("txn takes --keys instead of --table-keys").into())
+        }
         BenchVerb::Txn { load, keys, read_values, size } => {
             block_on(txn::run(load, *keys, read_values.then_some(*size as usize), output))
         }

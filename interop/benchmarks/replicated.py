@@ -1,0 +1,68 @@
+"""What a commit costs on three replicas with default settings, beside the binary of --baseline."""
+
+import signal
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from interop.benchmarks.runs import Figures, json_lines, scratch, turns
+from interop.harness import Context, Server, cpu_seconds_of, run, wait_until
+from interop.millrace import binary
+
+IDLE_SECONDS = 0.5
+IDLE_CORES = 0.3
+LOADS = {
+    "a lone transaction": "txn --clients 1",
+    "transactions, 64 callers": "txn --clients 64 --connections 16",
+    "100 rows into a table, 32 callers": "batch --clients 32 --records 100 --size 100 --table-keys 200000",
+}
+
+
+def measure(context: Context) -> Iterator[Figures]:
+    builds = [("this", binary("release"))]
+    if context.options.baseline:
+        builds.append(("baseline", context.options.baseline.resolve()))
+    for round_index in range(context.options.rounds):
+        for name, path in turns(builds, round_index):
+            with scratch(context) as inner:
+                yield from (dict(figures, build=name) for figures in measure_cluster(inner, path))
+
+
+def measure_cluster(context: Context, path: Path) -> Iterator[Figures]:
+    """The load always comes from this build."""
+    directory = context.directory / "cluster"
+    start = ("cluster", "start-local", "--nodes=3", "--replication=3", f"--dir={directory}", "-o", "json")
+    cluster = Server(context, context.directory / "cluster.log", path, *start)
+    context.callback(cluster.kill, signal.SIGTERM)
+    cluster.wait_until("serving", lambda: "{" in cluster.output())
+    nodes = child_pids(cluster.process.pid)
+    for load, words in LOADS.items():
+        # The load of a table must span several snapshots.
+        seconds = 1 if context.short else 12 if "table" in words else 4
+        timing = ("--warm-up-seconds=0", f"--seconds={seconds}", f"--dir={directory}", "-o", "json")
+        before = cpu_seconds_once_idle(nodes)
+        (result,) = json_lines(run(binary("release"), "bench", *words.split(), *timing))
+        costs = result["costs"]
+        yield {
+            "load": load,
+            "per_s": result.get("commits_per_s") or result["acks_per_s"],
+            "p50_us": result["p50_us"],
+            "node_cpu_us": 1e6 * (cpu_seconds_once_idle(nodes) - before) / costs["commits"],
+            **{key: costs[key] / costs["commits"] for key in ("versions", "flushes")},
+        }
+
+
+def child_pids(pid: int) -> list[int]:
+    lists = Path(f"/proc/{pid}/task").glob("*/children")
+    return [int(child) for children in lists for child in children.read_text().split()]
+
+
+def cpu_seconds_once_idle(pids: list[int]) -> float:
+    """The nodes' copies of a table can lag far behind its commits."""
+
+    def if_idle() -> list[float]:
+        before = sum(map(cpu_seconds_of, pids))
+        time.sleep(IDLE_SECONDS)
+        return [before] if sum(map(cpu_seconds_of, pids)) - before < IDLE_SECONDS * IDLE_CORES else []
+
+    return wait_until("idle nodes", if_idle)[0]
