@@ -27,7 +27,7 @@ pub(super) async fn check_deleted(
         }
     };
     let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
-    // A stream with records after a version was deleted after it, or up to 0.3.0 shortly before.
+    // Nodes up to 0.3.0 can commit a write shortly after the deletion of its stream.
     let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
     let deleted = db.deleted_after(prefix, after).await?.into_iter();
     let deleted = BTreeMap::from_iter(deleted.map(|(name, id)| (id, name)));

@@ -101,34 +101,12 @@ impl Database {
         options: SubscribeOptions,
         earlier: EarlierCursors,
     ) -> Result<(Subscription, Vec<u64>)> {
-        let SubscribeOptions {
-            start,
-            prefix,
-            watermarks,
-            skip_deleted_through,
-            on_deletion,
-            trusts_deletions,
-            refusal_of_new,
-        } = options;
+        options.check(streams.len(), self.0.knobs.pull_streams_max)?;
+        let SubscribeOptions { start, ref prefix, on_deletion, .. } = options;
         let given = start.given();
-        if prefix.is_some() && start == Start::Newest {
-            let detail = "a prefix cannot start at the newest version, because a restart would skip the \
-                          records of new streams: start after a version instead";
-            return Err(Error::new(Code::Malformed, detail));
-        }
-        if prefix.is_none() && on_deletion == OnDeletion::Continue {
-            return Err(Error::new(Code::Malformed, "continue_after_deletions needs a prefix"));
-        }
-        let (count, max) = (streams.len(), self.0.knobs.pull_streams_max);
-        // A subscription by prefix also names the catalog.
-        if (count + usize::from(prefix.is_some())) as u64 > max {
-            let detail =
-                format!("the subscription lists {count} streams; pull_streams_max is {max}");
-            return Err(Error::new(Code::LimitExceeded, detail));
-        }
         // The listing has every stream that was created through this version, and so before `main`.
         let (mut listed_at, mut matching, mut main) = (None, Vec::new(), None);
-        if let Some(prefix) = &prefix {
+        if let Some(prefix) = prefix {
             if consumer.is_some_and(|name| check_name(name).is_ok()) {
                 main = prefix::stream_of(self, prefix).await?;
             }
@@ -172,29 +150,12 @@ impl Database {
             cursors = cursors.exclusive();
         }
         cursors.check_count(0)?;
-        let unchecked_through = if trusts_deletions { Version::MAX } else { skip_deleted_through };
-        if given > Version::ZERO {
-            cursors.check_not_replaced(given.max(unchecked_through)).await?;
-        } else if start == Start::Oldest && consumer.is_some() && !listed.is_empty() {
-            check_replaced(&cursors, &listed, unchecked_through).await?;
-        }
-        let mut progress = Progress::default();
-        if let Some((prefix, now)) = prefix.as_ref().zip(listed_at) {
-            progress = prefix::progress(&cursors, prefix).await?;
-            check_deleted(self, prefix, (start, &progress), unchecked_through).await?;
-            let accepted = given.max(skip_deleted_through).min(now);
-            if main.is_some()
-                && accepted > progress.accepted
-                && has_loss(self, prefix, &progress).await?
-            {
-                cursors.accepted_through = Some(accepted);
-            }
-        }
+        let mut progress = options.check_losses(&mut cursors, &listed, listed_at).await?;
         let is_unseen =
             |of: &&Stream| skips && stored.get(&of.id).is_some_and(|of| of.position.is_none());
         let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
-        cursors.refusal_of_new = refusal_of_new;
+        cursors.refusal_of_new = options.refusal_of_new.clone();
         let mut positions =
             open_cursors(&cursors, start, earlier, latest, &matching, &progress).await?;
         cursors.refusal_of_new = None;
@@ -202,7 +163,7 @@ impl Database {
         let is_read = |stream: &Stream| positions.starts.contains_key(&stream.id);
         if let Some(prefix) = prefix.as_ref().filter(|_| !all.iter().copied().all(is_read)) {
             self.0.session.check_not_deleted(listed.iter().copied().collect()).await?;
-            check_deleted(self, prefix, (start, &progress), unchecked_through).await?;
+            check_deleted(self, prefix, (start, &progress), options.unchecked_through()).await?;
             all.retain(|stream| is_read(stream));
         }
         let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
@@ -215,8 +176,9 @@ impl Database {
         let after = positions.checkpoints().into_values().min().unwrap_or(given);
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
-        let prefix = prefix.map(|prefix| (prefix, listed));
-        let batches = Delivery::start(cursors.clone(), positions, after, prefix, watermarks);
+        let prefix = prefix.clone().map(|prefix| (prefix, listed));
+        let batches =
+            Delivery::start(cursors.clone(), positions, after, prefix, options.watermarks);
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
         Ok((Subscription::new(cursors, streams, (after, whole_after), pull), numbers))
@@ -271,6 +233,60 @@ impl SubscribeOptions {
     /// It has the previous batch's commit time.
     pub fn watermarks(self, interval: Duration) -> Self {
         Self { watermarks: Some(interval.max(WATERMARK_INTERVAL_MIN)), ..self }
+    }
+}
+
+impl SubscribeOptions {
+    /// `count` streams are listed, and `max` may be.
+    fn check(&self, count: usize, max: u64) -> Result<()> {
+        let Self { start, ref prefix, on_deletion, .. } = *self;
+        if prefix.is_some() && start == Start::Newest {
+            let detail = "a prefix cannot start at the newest version, because a restart would skip the \
+                          records of new streams: start after a version instead";
+            return Err(Error::new(Code::Malformed, detail));
+        }
+        if prefix.is_none() && on_deletion == OnDeletion::Continue {
+            return Err(Error::new(Code::Malformed, "continue_after_deletions needs a prefix"));
+        }
+        // A subscription by prefix also names the catalog.
+        if (count + usize::from(prefix.is_some())) as u64 > max {
+            let detail =
+                format!("the subscription lists {count} streams; pull_streams_max is {max}");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        Ok(())
+    }
+
+    /// Fails if the start would pass unread records of deleted streams, unless the caller accepts that.
+    async fn check_losses(
+        &self,
+        cursors: &mut Cursors,
+        listed: &BTreeSet<StreamId>,
+        listed_at: Option<Version>,
+    ) -> Result<Progress> {
+        let (given, unchecked_through) = (self.start.given(), self.unchecked_through());
+        if given > Version::ZERO {
+            cursors.check_not_replaced(given.max(unchecked_through)).await?;
+        } else if self.start == Start::Oldest && !cursors.name().is_empty() && !listed.is_empty() {
+            check_replaced(cursors, listed, unchecked_through).await?;
+        }
+        let Some((prefix, now)) = self.prefix.as_ref().zip(listed_at) else {
+            return Ok(Progress::default());
+        };
+        let progress = prefix::progress(cursors, prefix).await?;
+        check_deleted(&cursors.db, prefix, (self.start, &progress), unchecked_through).await?;
+        let accepted = given.max(self.skip_deleted_through).min(now);
+        if cursors.prefix_stream().is_some()
+            && accepted > progress.accepted
+            && has_loss(&cursors.db, prefix, &progress).await?
+        {
+            cursors.accepted_through = Some(accepted);
+        }
+        Ok(progress)
+    }
+
+    const fn unchecked_through(&self) -> Version {
+        if self.trusts_deletions { Version::MAX } else { self.skip_deleted_through }
     }
 }
 
