@@ -26,8 +26,8 @@ pub(super) struct Deletions {
     last_deleted: Option<StreamId>,
     /// The stream that is being deleted, and how many more appends may race that.
     racing: Option<(StreamId, u32)>,
-    /// The streams to which a racing append was sent.
-    raced: BTreeSet<StreamId>,
+    /// The streams whose first append is acknowledged. Only they get racing appends.
+    written: BTreeSet<StreamId>,
     /// For each stream, the highest version of a racing append.
     appended: BTreeMap<StreamId, Version>,
     deleted_at: BTreeMap<StreamId, Version>,
@@ -61,9 +61,8 @@ impl Deletions {
     }
 
     fn next_racing(&mut self) -> Option<StreamId> {
-        let (stream, left) = self.racing.as_mut()?;
+        let (stream, left) = self.racing.as_mut().filter(|(of, _)| self.written.contains(of))?;
         *left = left.checked_sub(1)?;
-        self.raced.insert(*stream);
         Some(*stream)
     }
 }
@@ -137,9 +136,9 @@ impl Writer {
                 Deleting::Append(stream)
             }
             (Deleting::Append(stream), Ok(Answer::Committed(committed)))
-                if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO)
-                    || io.shared.borrow().deletions.raced.contains(&stream) =>
+                if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO) =>
             {
+                io.shared.borrow_mut().deletions.written.insert(stream);
                 self.read_from_end(cx, io, stream, committed.position.version);
                 Deleting::Delete(stream)
             }
