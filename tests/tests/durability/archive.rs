@@ -14,26 +14,28 @@ use crate::durability::model::{ALL, BULK, Model};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/archive");
 const BUDGET_BYTES: u64 = 512 << 10;
 const OPTIONS: &[&str] = &["--archive=history", "--disk-budget=512KiB", "--archive-interval=200ms"];
-const KNOBS: &[&str] = &[
-    "tail_bytes_max=65_536",
-    "condense_ms=20",
-    "id_life_versions=5_000_000",
-    "journal_trims_min=1",
-];
+const KNOBS: &[&str] = &["tail_bytes_max=65_536", "condense_ms=20", "id_life_versions=5_000_000"];
+/// With these, even a few trims are written in meta format 6.
+const JOURNAL_KNOBS: &[&str] = &[KNOBS[0], KNOBS[1], KNOBS[2], "journal_trims_min=1"];
 
 #[test]
 fn the_first_stored_archive_opens() {
-    read_continue_and_restore("archive1-meta4");
+    read_continue_and_restore("archive1-meta4", KNOBS);
 }
 
 #[test]
 fn the_stored_archive_of_release_0_3_opens() {
-    read_continue_and_restore("archive1-0.3.0");
+    read_continue_and_restore("archive1-0.3.0", KNOBS);
+}
+
+#[test]
+fn the_stored_archive_of_release_0_3_continues_in_meta_format_6() {
+    read_continue_and_restore("archive1-0.3.0", JOURNAL_KNOBS);
 }
 
 #[test]
 fn the_stored_archive_of_format_2_opens() {
-    read_continue_and_restore("archive2");
+    read_continue_and_restore("archive2", KNOBS);
 }
 
 #[test]
@@ -43,10 +45,10 @@ fn the_stored_log_with_evictions_in_meta_format_6_opens() {
     let formats = ["meta-0", "meta-1"]
         .map(|slot| fs::read(nodes.directory(1).join("log").join(slot)).unwrap()[8]);
     assert_eq!(formats, [6, 6]);
-    read_continue_and_restore("archive2-meta6");
+    read_continue_and_restore("archive2-meta6", JOURNAL_KNOBS);
 }
 
-fn read_continue_and_restore(name: &str) {
+fn read_continue_and_restore(name: &str, knobs: &'static [&'static str]) {
     let data = extract(&Path::new(FIXTURES).join(format!("{name}.tar.zst")));
     let mut model: Model =
         serde_json::from_slice(&fs::read(data.path().join(EXPECTED_FILE)).unwrap()).unwrap();
@@ -54,7 +56,7 @@ fn read_continue_and_restore(name: &str) {
     copy(&data.path().join("history"), &nodes.root().join("history"));
     nodes.verify();
     model.assert_exact(&mut restore(nodes));
-    start(nodes);
+    start(nodes, knobs);
     model.assert_exact(nodes);
     assert_ne!(nodes.status(1).unwrap()["archive"]["reads"], 0);
     if !name.starts_with("archive1") {
@@ -72,7 +74,7 @@ fn read_continue_and_restore(name: &str) {
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn an_old_client_reads_a_history_of_twenty_budgets_also_after_a_restore() {
     let nodes = &mut Deployment::new(2);
-    start(nodes);
+    start(nodes, KNOBS);
     let mut model = Model::create(nodes);
     write_and_evict(nodes, &mut model, 20 * BUDGET_BYTES / 18_000);
     nodes.client = old_binary();
@@ -86,7 +88,7 @@ fn an_old_client_reads_a_history_of_twenty_budgets_also_after_a_restore() {
 #[ignore = "writes to tests/data"]
 fn create() {
     let nodes = &mut Deployment::new(1);
-    start(nodes);
+    start(nodes, JOURNAL_KNOBS);
     let mut model = Model::create(nodes);
     model.write_with_header(nodes, "events");
     write_and_evict(nodes, &mut model, 60);
@@ -100,8 +102,9 @@ fn create() {
     pack(data.path(), &Path::new(FIXTURES).join("new.tar.zst"));
 }
 
-fn start(nodes: &mut Deployment) {
-    (nodes.options, nodes.knobs) = (OPTIONS, KNOBS);
+fn start(nodes: &mut Deployment, knobs: &'static [&'static str]) {
+    nodes.options = OPTIONS;
+    nodes.knobs = knobs;
     nodes.start_all().unwrap();
 }
 
@@ -130,6 +133,6 @@ fn restore(nodes: &Deployment) -> Deployment {
     let mut restore = restored.command(&["restore", "--dir=node-1", "--archive=history"]);
     restore.arg(nodes.root().join("history")).current_dir(restored.root());
     restored.run(restore, "").unwrap();
-    start(&mut restored);
+    start(&mut restored, KNOBS);
     restored
 }

@@ -132,6 +132,10 @@ fn the_headers_are_frozen() {
     ];
     assert_eq!(record.headers, expected.map(|(name, value)| (name.into(), value.into())));
     assert_eq!(CursorTags::from_record(&record), tags);
+    let without_loss = CursorTags { accepted_through: Version::ZERO, ..tags };
+    let shorter = without_loss.add_to(Record::append(""));
+    assert_eq!(shorter.headers, record.headers[..2]);
+    assert_eq!(CursorTags::from_record(&shorter), without_loss);
     assert_eq!(last_floor(Record::append("")).headers, [("millrace.purged".into(), "".into())]);
     record.headers[1].1.truncate(24);
     assert_eq!(CursorTags::from_record(&record).subscription, None);
