@@ -6,9 +6,9 @@ pub(super) mod config;
 pub(super) mod ignored;
 mod network;
 
-use std::cell::Cell;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use cli_support::layout::ADDRESS_FILE;
 use cli_support::{toml_file, units};
 use common::transport::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
+use futures_util::FutureExt;
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
 use millrace_host::access::{Access, warn_if_open};
 use millrace_host::small_file;
@@ -338,22 +339,19 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
             config.http.map(|http| http.listen),
         );
     }
-    // Each incarnation has its own runtime: dropping it releases the socket at once.
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let is_stopping = Cell::new(false);
-    let mut stop = std::pin::pin!(async {
-        stop_request(args.stop_with_stdin).await;
-        is_stopping.set(true);
-    });
+    let config = Rc::new(config);
+    let stop = stop_request(args.stop_with_stdin).boxed_local().shared();
     let mut rejoins = 0;
     let halt = loop {
-        let ended = runtime()?.block_on(async {
+        let (config, stop) = (config.clone(), stop.clone());
+        // Each incarnation has its own runtime: dropping it releases the socket at once.
+        let ended = run_as_task(async move {
             let mut boxed = Shell::open_boxed(&config)?;
             let shell: &mut Shell = (*boxed).borrow_mut();
-            let halt = serve(shell, &config, stop.as_mut(), output).await?;
+            let halt = serve(shell, &config, stop.clone(), output).await?;
             let restarts = halt.reason == "identity_clash"
                 && rejoins < REJOINS_MAX
-                && !is_stopping.get()
+                && stop.peek().is_none()
                 && shell.refused_node().prepare_rejoin(&config).await? == Rejoin::Restart;
             anyhow::Ok((!restarts).then_some(halt))
         })?;
@@ -369,6 +367,14 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
         complain(&format!("millrace: {}: {}", halt.reason, halt.detail));
     }
     Ok(exit)
+}
+
+/// Tokio polls the sockets each time before it resumes its main future, but not before a task.
+fn run_as_task<T: 'static>(run: impl Future<Output = Result<T>> + 'static) -> Result<T> {
+    block_on(async {
+        let ended = tokio::task::spawn_local(run).await;
+        ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    })
 }
 
 /// Runs one incarnation until it halts.

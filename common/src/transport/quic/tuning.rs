@@ -61,7 +61,7 @@ const CONNECTION_ID_BYTES: usize = 8;
 const ACK_PACKETS: u32 = 10;
 /// The same on loopback. A socket's buffer may hold six packets and no more (`net.core.rmem_max` 212992, the
 /// kernel's default): a sender who waits for an acknowledgement of ten gets 40 MB/s.
-const LOOPBACK_ACK_PACKETS: u32 = 1;
+const LOOPBACK_ACK_PACKETS: u32 = 2;
 
 /// The first guess of the round trip: three of it are waited before a lost first packet is sent
 /// again.

@@ -18,6 +18,7 @@ mod open;
 #[cfg(test)]
 mod tests;
 
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use common::archive::Response;
@@ -54,6 +55,8 @@ use crate::register::corruption;
 const EVENTS_PER_TURN: usize = 64;
 /// Timers that one turn fires before events get theirs.
 const TIMERS_PER_TURN: usize = 256;
+/// A loop that keeps sending still receives this often.
+const POLL_INTERVAL_MAX: Duration = Duration::from_micros(500);
 /// How long a stop may take before the process ends anyway.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the end waits for other nodes to take what was said to them last: that another one may lead.
@@ -83,6 +86,8 @@ pub struct Shell {
     actions: Vec<Action>,
     /// Something was sent in this turn.
     has_sent: bool,
+    /// When the loop last let the runtime poll the sockets.
+    polled_at: Instant,
     halt: Option<Halt>,
     next_tick: Instant,
 }
@@ -126,6 +131,7 @@ impl Shell {
         let mut stop = std::pin::pin!(stop);
         let (mut stop_by, mut serving) = (None, Some(serving));
         let mut is_stopping = false;
+        let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.next_tick.into()));
         self.peers.recognize_members(self.mesh.as_ref());
         self.network.listen_on_tcp(self.services.gateway_address());
         self.step(Input::Start);
@@ -166,7 +172,12 @@ impl Shell {
             let has_work = self.poll_for_work(idle_since).await;
             let timer = self.timers.next_at().map(|at| self.machine.instant_of(at));
             let dial = self.mesh.as_ref().and_then(Mesh::next_due);
-            let next = timer.into_iter().chain(dial).chain(delayed).chain([self.next_tick]).min();
+            let next =
+                timer.into_iter().chain(dial).chain(delayed).fold(self.next_tick, Instant::min);
+            // Setting it can cost two system calls, so it may ring early.
+            if !has_work && (alarm.is_elapsed() || next < alarm.deadline().into_std()) {
+                alarm.as_mut().reset(next.into());
+            }
             tokio::select! {
                 biased;
                 () = &mut stop, if !is_stopping => is_stopping = true,
@@ -182,9 +193,12 @@ impl Shell {
                 () = self.disk.completed() => {}
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
                 () = std::future::ready(()), if has_work => {}
-                () = sleep_until(next) => {}
+                () = &mut alarm => {}
             }
             self.idle.waited(idle_since);
+            if !has_work {
+                self.polled_at = Instant::now();
+            }
         }
     }
 
@@ -221,8 +235,13 @@ impl Shell {
     /// Lets the connections send, if they have anything.
     async fn flush_sent(&mut self) -> bool {
         let has_sent = std::mem::take(&mut self.has_sent);
-        if has_sent {
+        if has_sent && self.polled_at.elapsed() > POLL_INTERVAL_MAX {
             tokio::task::yield_now().await;
+            self.polled_at = Instant::now();
+        } else if has_sent {
+            // Over QUIC, a frame passes two tasks.
+            run_ready_tasks().await;
+            run_ready_tasks().await;
         }
         has_sent
     }
@@ -450,6 +469,19 @@ impl Shell {
             Action::Mark(mark) => tracing::trace!(mark = mark.name()),
         }
     }
+}
+
+/// Unlike `yield_now`, it makes no system call if the loop is a task of its own.
+async fn run_ready_tasks() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// The register's next answer; never, where there is no register.

@@ -93,6 +93,7 @@ impl Shell {
             idle: IdlePoll::new(config.idle_poll),
             actions: Vec::new(),
             has_sent: false,
+            polled_at: Instant::now(),
             halt: None,
             next_tick: Instant::now(),
         };
