@@ -1,10 +1,13 @@
 //! The files of served tables: one LSM tree for each, in `tables/ID` of the node's directory.
 //!
-//! The trees have no journal, because the table's stream is one. A crash leaves each at a flush.
+//! The trees have no journal, because the table's stream is one, and no write buffer: each write becomes a
+//! sorted run. A crash leaves each tree after one of its writes.
 //!
 //! This crate is for the node only, and may change in any release.
 #![forbid(unsafe_code)]
 #![doc(hidden)]
+
+mod sort;
 
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,9 +22,10 @@ use common::{Code, StreamId};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, InternalValue, SeqNo,
+    SequenceNumberCounter, ValueType,
 };
-use tables::{Engine, Entries, Store};
+use tables::{Engine, Entries, Store, Write};
 
 /// The name that released `--log` filters select.
 const LOG_TARGET: &str = "millrace_host::table_store";
@@ -31,8 +35,8 @@ const BLOCK_CACHE_BYTES: u64 = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
 /// With less free space beyond the log's reserve, the tables' files make room for the log.
 const FREE_BYTES_MIN: u64 = 512 << 20;
-/// Writes wait beyond so many write buffers that are being flushed, or so many runs in the first level.
-const SEALED_BUFFERS_MAX: usize = 1;
+/// The first level is merged at so many runs, and writes wait beyond the maximum.
+const FIRST_LEVEL_RUNS: u8 = 8;
 const FIRST_LEVEL_RUNS_MAX: usize = 24;
 /// The tree's file with the number and checksum of its manifest.
 const CURRENT_FILE: &str = "current";
@@ -186,11 +190,18 @@ impl Engine for DiskEngine {
         Box::new(std::iter::from_fn(move || next().transpose()))
     }
 
-    fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
-        match value {
-            Some(value) => self.tree().insert(key, value, self.sequence.next()),
-            None => self.tree().remove(key, self.sequence.next()),
-        };
+    fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
+        assert!(self.flushing.0.is_none(), "a write to an engine that is not ready");
+        let number = self.sequence.next();
+        self.flushing = Job::start(self.tree(), move |tree| {
+            let run = sort::last_by_key(&writes).map(|(key, value)| {
+                let kind = if value.is_empty() { ValueType::Tombstone } else { ValueType::Value };
+                Ok(InternalValue::from_components(key, value, number, kind))
+            });
+            let Some((files, _)) = tree.flush_to_tables(run)? else { return Ok(false) };
+            tree.register_tables(&files, None, None, &[], SeqNo::MAX).map(|()| true)
+        })?;
+        Ok(())
     }
 
     fn clear(&mut self) -> Result<(), Error> {
@@ -200,33 +211,29 @@ impl Engine for DiskEngine {
         Ok(())
     }
 
-    fn flush(&mut self) {
-        self.tree().rotate_memtable();
-    }
-
-    /// All reads are of the newest values, so flushes and compactions keep no others.
+    /// All reads are of the newest values, so compactions keep no others.
     fn poll(&mut self) -> Result<bool, Error> {
         guarded(|| Ok(self.store.check_space()?))?;
         self.may_need_compaction |= self.flushing.take_result()? | self.compacting.take_result()?;
-        let (sealed, runs) = (self.tree().sealed_memtable_count(), self.tree().l0_run_count());
-        if self.flushing.0.is_none() && sealed > 0 {
-            self.flushing = Job::start(self.tree(), |tree| {
-                Ok(tree.flush(&tree.get_flush_lock(), SeqNo::MAX)?.is_some())
-            })?;
-        }
         if self.compacting.0.is_none() && std::mem::take(&mut self.may_need_compaction) {
             self.compacting = Job::start(self.tree(), |tree| {
                 let before = tree.current_version().id();
-                tree.compact(Arc::new(Leveled::default()), SeqNo::MAX)?;
+                tree.compact(
+                    Arc::new(Leveled::default().with_l0_threshold(FIRST_LEVEL_RUNS)),
+                    SeqNo::MAX,
+                )?;
                 Ok(tree.current_version().id() != before)
             })?;
         }
-        Ok(sealed <= SEALED_BUFFERS_MAX && runs <= FIRST_LEVEL_RUNS_MAX)
+        Ok(self.flushing.0.is_none() && self.tree().l0_run_count() <= FIRST_LEVEL_RUNS_MAX)
     }
 }
 
 impl Job {
-    fn start(tree: &AnyTree, work: fn(&AnyTree) -> lsm_tree::Result<bool>) -> Result<Self, Error> {
+    fn start(
+        tree: &AnyTree,
+        work: impl FnOnce(&AnyTree) -> lsm_tree::Result<bool> + Send + 'static,
+    ) -> Result<Self, Error> {
         let (tree, thread) =
             (tree.clone(), std::thread::Builder::new().name("table-files".to_owned()));
         guarded(|| Ok(Self(Some(thread.spawn(move || guarded(|| work(&tree)))?))))
@@ -322,10 +329,11 @@ mod tests {
     fn a_flipped_bit_in_any_byte_changes_no_result() {
         let directory = tempfile::tempdir().unwrap();
         let store = DiskStore::new(directory.path(), 0);
-        for writes in [[(1, Some("old")), (2, Some("old"))], [(1, Some("new")), (2, None)]] {
+        for writes in [["\x01old", "\x02old"], ["\x01new", "\x02"]] {
             let mut engine = store.open(TABLE).unwrap();
-            writes.iter().for_each(|(key, value)| engine.write(&[*key], value.map(str::as_bytes)));
-            engine.flush();
+            engine
+                .write(writes.map(|bytes| Write { bytes: bytes.into(), key_length: 1 }).into())
+                .unwrap();
             engine.poll().unwrap();
         }
         let new = || Some(Bytes::from("new"));

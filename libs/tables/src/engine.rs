@@ -11,7 +11,7 @@ pub type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + 
 pub trait Store {
     /// The tables that have files.
     fn tables(&self) -> Vec<StreamId>;
-    /// Opens a table's engine as of one of its flushes, or an empty one.
+    /// Opens a table's engine as of one of its writes, or an empty one.
     fn open(&self, table: StreamId) -> Result<Box<dyn Engine>, Error>;
     /// Deletes the files of a table that is not open.
     fn remove(&self, table: StreamId);
@@ -22,12 +22,29 @@ pub trait Engine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     /// The entries in `begin..end`.
     fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_>;
-    /// `None` deletes the key.
-    fn write(&mut self, key: &[u8], value: Option<&[u8]>);
-    /// Deletes everything. A crash leaves nothing, or the last flush.
+    /// Starts to store the writes, atomically; the last of a key counts. Reads may see them at any time from
+    /// now on. The engine must be ready.
+    fn write(&mut self, writes: Vec<Write>) -> Result<(), Error>;
+    /// Deletes everything. A crash leaves nothing, or the state after a write.
     fn clear(&mut self) -> Result<(), Error>;
-    /// Starts to persist all writes so far, atomically.
-    fn flush(&mut self);
-    /// Continues background work, and returns whether it keeps up with the writes.
+    /// Continues background work. Returns whether it is ready: reads see the last write, and it has room.
     fn poll(&mut self) -> Result<bool, Error>;
+}
+
+/// A key's new value, or its deletion.
+#[derive(Clone)]
+pub struct Write {
+    /// The key and then the value, which is empty only for a deletion.
+    pub bytes: Bytes,
+    pub key_length: usize,
+}
+
+impl Write {
+    pub fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_length]
+    }
+
+    pub fn value(&self) -> Option<&[u8]> {
+        Some(&self.bytes[self.key_length..]).filter(|value| !value.is_empty())
+    }
 }

@@ -23,7 +23,7 @@ const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause before the table is loaded again.
 const RETRY_MAX: Duration = Duration::from_mins(10);
-/// Flushes and moves to the engine happen so many times within `Settings::history`.
+/// Old changes move to the engine so many times within `Settings::history`.
 const TICKS: u32 = 6;
 /// A pull that wants so many versions more than a read is replaced.
 const WANT_EXCESS_MAX: u64 = 100_000;
@@ -94,7 +94,8 @@ impl Follower<'_> {
             match select(&mut tick, select(next, woken.next())).await {
                 Either::Left(_) => {
                     tick = db.clock().sleep(interval);
-                    self.store(0).await?;
+                    self.store(Some(db.clock().now().saturating_sub(self.shared.settings.history)))
+                        .await?;
                 }
                 Either::Right((Either::Left(((update, priority_stream), _)), _)) => {
                     let Update::Changes(pulled) = update? else {
@@ -107,7 +108,7 @@ impl Follower<'_> {
                         asked = Version::ZERO;
                     }
                     self.table.borrow_mut().answer(db.clock().now());
-                    self.store(self.shared.bytes_per_table() / 2).await?;
+                    self.store(None).await?;
                 }
                 Either::Right(_) => {}
             }
@@ -128,12 +129,16 @@ impl Follower<'_> {
         };
         let mut reader = TableReader::table(db.session().clone(), options);
         if rows.floor == Version::ZERO {
-            reader.load(&mut Loader { shared: self.shared, rows: &mut rows }).await?;
+            reader
+                .load(&mut Loader { shared: self.shared, rows: &mut rows, through: Version::ZERO })
+                .await?;
+            // So that the first read has little to index.
+            wait_for_room(self.shared, || rows.store(None, 0)).await?;
         } else {
             reader.resume(rows.floor).await?;
         }
-        rows.direct_through = latest.minus_saturating(db.knobs().life_versions);
         let mut table = self.table.borrow_mut();
+        table.loading_through = latest.minus_saturating(db.knobs().life_versions);
         table.through = rows.floor;
         table.rows = Some(rows);
         table.priority_stream = reader.priority_stream();
@@ -166,24 +171,13 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Moves old changes to the engine, flushes it beyond `unflushed_max` bytes, and waits until it keeps up.
-    async fn store(&self, unflushed_max: usize) -> Result<(), Error> {
-        let clock = self.shared.db.clock();
-        let step = || {
+    async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
+        let store = || {
             let mut table = self.table.borrow_mut();
             let rows = table.rows.as_mut().expect("they are loaded");
-            let arrived_before = clock.now().saturating_sub(self.shared.settings.history);
-            rows.store_oldest(arrived_before, self.shared.bytes_per_table());
-            if rows.unflushed_bytes > unflushed_max {
-                rows.write_state();
-                rows.flush();
-            }
-            rows.engine.poll()
+            rows.store(arrived_before, self.shared.bytes_per_table())
         };
-        while !step()? {
-            clock.sleep(ENGINE_POLL_INTERVAL).await;
-        }
-        Ok(())
+        wait_for_room(self.shared, store).await
     }
 
     fn unknown(&self) -> Error {
@@ -191,39 +185,35 @@ impl Follower<'_> {
     }
 }
 
-/// Writes a snapshot straight to the engine, no faster than that can store it.
+/// Applies a snapshot, no faster than the engine can store it.
 struct Loader<'a> {
     shared: &'a Shared,
     rows: &'a mut VersionedRows,
+    through: Version,
 }
 
 impl SnapshotSink for Loader<'_> {
     fn begin(&mut self, through: Version) -> Result<(), Error> {
-        self.rows.apply_pending_delete();
-        if core::mem::take(&mut self.rows.floor) > Version::ZERO {
-            self.rows.engine.clear()?;
-        }
-        self.rows.direct_through = through;
-        Ok(())
+        self.through = through;
+        self.rows.begin_snapshot()
     }
 
     async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
         runs.iter().try_for_each(|run| self.rows.apply(run, Duration::ZERO))?;
-        if self.rows.unflushed_bytes > self.shared.bytes_per_table() / 2 {
-            self.rows.flush();
-        }
-        while !self.rows.engine.poll()? {
-            self.shared.db.clock().sleep(ENGINE_POLL_INTERVAL).await;
-        }
-        Ok(())
+        wait_for_room(self.shared, || self.rows.store(None, self.shared.bytes_per_table())).await
     }
 
     fn end(&mut self) {
-        if self.rows.direct_through > Version::ZERO {
-            self.rows.apply_pending_delete();
-            self.rows.floor = self.rows.direct_through;
-            self.rows.write_state();
-            self.rows.flush();
-        }
+        self.rows.end_snapshot(self.through);
     }
+}
+
+async fn wait_for_room(
+    shared: &Shared,
+    mut store: impl FnMut() -> Result<bool, Error>,
+) -> Result<(), Error> {
+    while !store()? {
+        shared.db.clock().sleep(ENGINE_POLL_INTERVAL).await;
+    }
+    Ok(())
 }

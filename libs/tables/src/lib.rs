@@ -18,6 +18,6 @@ mod rows;
 mod server;
 mod table;
 
-pub use engine::{Engine, Entries, Store};
+pub use engine::{Engine, Entries, Store, Write};
 pub use expiry::Expirer;
 pub use server::{Settings, TableServer};

@@ -1,174 +1,174 @@
-//! The changes of a table that its engine does not have yet.
+//! The changes of a table that its engine may not have yet. They are also its write buffer.
 //!
-//! They are indexed by key only when a read needs that, so a copy that nobody reads only queues them. They
-//! leave in sorted runs, which an engine takes several times as fast as keys in random order.
+//! They are indexed by key only when a read needs that, so a copy that nobody reads only queues them.
 
 use core::ops::Bound;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-use common::message::Row;
-use common::{Position, Version};
+use bytes::BytesMut;
+use common::Version;
+
+use crate::Write;
 
 /// Memory beside the key and value, with the index.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
-/// A full queue gives up its limit divided by this.
-const RUN_DIVISOR: usize = 8;
+/// Changes are copied into buffers of this size. A slice would keep a whole pull response in memory.
+const BUFFER_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub(crate) struct RecentChanges {
     /// Oldest first.
     queue: VecDeque<Change>,
+    buffer: BytesMut,
     /// The number of changes that have left. They are numbered from 0.
     first_number: u64,
     bytes: usize,
+    /// So many of the oldest are on their way to the engine.
+    storing_count: usize,
     /// For each key, the numbers of its changes among the first `indexed_count` of the queue.
-    index: BTreeMap<Bytes, VecDeque<u64>>,
+    index: BTreeMap<Box<[u8]>, VecDeque<u64>>,
     indexed_count: usize,
 }
 
-pub(crate) struct Change {
-    pub(crate) position: Position,
+struct Change {
+    write: Write,
+    version: Version,
     arrived: Duration,
-    /// The key and then the value. It is a copy, because a slice would keep a whole pull response in memory.
-    bytes: Bytes,
-    key_length: usize,
-    is_delete: bool,
 }
 
 impl RecentChanges {
-    /// `None` deletes the key.
+    /// Key and value come in pieces. An empty value deletes the key.
     pub(crate) fn push(
         &mut self,
-        key: &[u8],
-        position: Position,
-        value: Option<&[u8]>,
+        key: [&[u8]; 2],
+        value: [&[u8]; 2],
+        version: Version,
         arrived: Duration,
     ) {
-        let bytes = Bytes::from([key, value.unwrap_or_default()].concat());
-        self.bytes += CHANGE_OVERHEAD_BYTES + bytes.len();
-        let (key_length, is_delete) = (key.len(), value.is_none());
-        self.queue.push_back(Change { position, arrived, bytes, key_length, is_delete });
+        let [key_length, value_length] =
+            [key, value].map(|[first, second]| first.len() + second.len());
+        let length = key_length + value_length;
+        if self.buffer.capacity() < length {
+            self.buffer = BytesMut::with_capacity(length * (BUFFER_BYTES / length).max(1));
+        }
+        key.iter().chain(&value).for_each(|piece| self.buffer.extend_from_slice(piece));
+        let write = Write { bytes: self.buffer.split().freeze(), key_length };
+        let change = Change { write, version, arrived };
+        self.bytes += change.bytes();
+        self.queue.push_back(change);
     }
 
-    pub(crate) fn oldest_version(&self) -> Option<Version> {
-        self.queue.front().map(|change| change.position.version)
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    /// `None` if the key has no change through `at`, and `Some(None)` if it is deleted.
-    pub(crate) fn get(&mut self, key: &Bytes, at: Version) -> Option<Option<Row>> {
+    /// The key's last change through `at`.
+    pub(crate) fn get(&mut self, key: &[u8], at: Version) -> Option<&Write> {
         self.update_index();
-        self.row_at(key, self.index.get(key)?, at)
+        self.last_through(self.index.get(key)?, at)
     }
 
-    /// The keys with a change through `at`, and their rows.
-    pub(crate) fn range(
-        &mut self,
-        range: (Bound<&Bytes>, Bound<&Bytes>),
+    /// The last change through `at` of each key in `begin..end`.
+    pub(crate) fn range<'a>(
+        &'a mut self,
+        begin: &[u8],
+        end: &[u8],
         at: Version,
-    ) -> impl DoubleEndedIterator<Item = (&Bytes, Option<Row>)> {
+    ) -> impl DoubleEndedIterator<Item = &'a Write> + use<'a> {
         self.update_index();
         let this = &*self;
-        let keys = this.index.range::<Bytes, _>(range);
-        keys.filter_map(move |(key, numbers)| Some((key, this.row_at(key, numbers, at)?)))
+        let keys = this.index.range::<[u8], _>((Bound::Included(begin), Bound::Excluded(end)));
+        keys.filter_map(move |(_, numbers)| this.last_through(numbers, at))
     }
 
-    /// Removes whole versions: those through `floor`, those that arrived before a time, and more if the rest
-    /// does not fit. Returns the last change of each key, by key.
-    pub(crate) fn take_oldest(
+    /// Selects whole versions for the engine, and raises `floor` to the last: those through `floor`, those
+    /// that arrived before a time, and more until the rest fits. They stay until [`Self::drop_stored`].
+    pub(crate) fn select_oldest(
         &mut self,
-        mut floor: Version,
+        floor: &mut Version,
         arrived_before: Duration,
-        bytes_max: usize,
-    ) -> Vec<Change> {
-        let kept_max =
-            if self.bytes > bytes_max { bytes_max - bytes_max / RUN_DIVISOR } else { bytes_max };
-        let mut run = Vec::new();
-        while let Some(change) = self.queue.pop_front_if(|next| {
-            next.position.version <= floor || next.arrived < arrived_before || self.bytes > kept_max
-        }) {
-            floor = change.position.version;
-            self.first_number += 1;
-            self.bytes -= CHANGE_OVERHEAD_BYTES + change.bytes.len();
-            self.remove_from_index(change.key());
-            run.push(change);
+        kept_bytes_max: usize,
+    ) -> Vec<Write> {
+        assert_eq!(self.storing_count, 0, "the engine takes one write at a time");
+        let (mut writes, mut kept_bytes) = (Vec::new(), self.bytes);
+        for change in &self.queue {
+            if change.version > *floor
+                && change.arrived >= arrived_before
+                && kept_bytes <= kept_bytes_max
+            {
+                break;
+            }
+            *floor = change.version.max(*floor);
+            kept_bytes -= change.bytes();
+            writes.push(change.write.clone());
         }
-        run.reverse();
-        run.sort_by(|a, b| a.key().cmp(b.key()));
-        run.dedup_by(|older, last| older.key() == last.key());
-        run
+        self.storing_count = writes.len();
+        writes
+    }
+
+    /// The engine has the selected changes.
+    pub(crate) fn drop_stored(&mut self) {
+        let count @ 1.. = core::mem::take(&mut self.storing_count) else { return };
+        self.bytes -= self.queue.drain(..count).map(|change| change.bytes()).sum::<usize>();
+        self.queue.shrink_to(4 * self.queue.len());
+        self.first_number += count as u64;
+        self.indexed_count = self.indexed_count.saturating_sub(count);
+        self.index.retain(|_, numbers| {
+            while numbers.pop_front_if(|number| *number < self.first_number).is_some() {}
+            !numbers.is_empty()
+        });
     }
 
     fn update_index(&mut self) {
         for (number, change) in (self.first_number + self.indexed_count as u64..)
             .zip(self.queue.range(self.indexed_count..))
         {
-            // A key outlasts the change that brought it, and must not keep that one's value.
-            let numbers = self.index.entry(Bytes::copy_from_slice(change.key()));
+            // A key outlasts the change that brought it, and must not keep that one's buffer.
+            let numbers = self.index.entry(change.write.key().into());
             numbers.or_insert_with(|| VecDeque::with_capacity(1)).push_back(number);
         }
         self.indexed_count = self.queue.len();
     }
 
-    /// For the oldest change.
-    fn remove_from_index(&mut self, key: &[u8]) {
-        let Some(count) = self.indexed_count.checked_sub(1) else { return };
-        self.indexed_count = count;
-        let numbers = self.index.get_mut(key).expect("an indexed change has its key there");
-        numbers.pop_front();
-        if numbers.is_empty() {
-            self.index.remove(key);
-        }
-    }
-
-    fn row_at(&self, key: &Bytes, numbers: &VecDeque<u64>, at: Version) -> Option<Option<Row>> {
+    fn last_through(&self, numbers: &VecDeque<u64>, at: Version) -> Option<&Write> {
         let change = |number: &u64| &self.queue[(number - self.first_number) as usize];
-        let count = numbers.partition_point(|number| change(number).position.version <= at);
-        let last = change(&numbers[count.checked_sub(1)?]);
-        let value = (!last.is_delete).then(|| last.bytes.slice(last.key_length..));
-        Some(value.map(|value| Row::new(key.clone(), value, last.position)))
+        let count = numbers.partition_point(|number| change(number).version <= at);
+        Some(&change(&numbers[count.checked_sub(1)?]).write)
     }
 }
 
 impl Change {
-    pub(crate) fn key(&self) -> &[u8] {
-        &self.bytes[..self.key_length]
-    }
-
-    /// `None` for a delete.
-    pub(crate) fn value(&self) -> Option<&[u8]> {
-        (!self.is_delete).then(|| &self.bytes[self.key_length..])
+    const fn bytes(&self) -> usize {
+        CHANGE_OVERHEAD_BYTES + self.write.bytes.len()
     }
 }
 
 #[test]
-fn reads_and_runs_agree_with_a_plain_list_of_changes() {
-    let mut prng = common::Prng::new(1);
+fn reads_and_writes_agree_with_a_plain_list_of_changes() {
+    let (mut prng, mut floor) = (common::Prng::new(1), Version::ZERO);
     let (mut recent, mut plain) = (RecentChanges::default(), Vec::new());
     for version in (1..2000).map(Version) {
-        for index in 0..prng.below(4) as u16 {
-            let key = Bytes::from(prng.below(9).to_string());
-            let value = prng.chance(3, 4).then(|| Bytes::from(format!("{version}.{index}")));
-            recent.push(&key, Position { version, index }, value.as_deref(), Duration::ZERO);
-            plain.push((version, key, value));
+        for index in 0..prng.below(4) {
+            let key = [b'r', prng.below(9) as u8];
+            let value = format!("{version}.{index}").repeat(prng.below(4) as usize);
+            recent.push([&key, b""], [b"", value.as_bytes()], version, Duration::ZERO);
+            plain.push((version, key, [&key, value.as_bytes()].concat()));
         }
-        let last_of = |changes: &[(Version, Bytes, Option<Bytes>)], at| {
-            let through = changes.iter().filter(|(version, ..)| *version <= at);
-            BTreeMap::from_iter(through.map(|(_, key, value)| (key.clone(), value.clone())))
-        };
         if prng.chance(1, 10) {
             let at = version.minus_saturating(prng.below(9));
-            let all = recent.range((Bound::Unbounded, Bound::Unbounded), at);
-            let found = all.map(|(key, row)| (key.clone(), row.map(|row| row.value)));
-            assert_eq!(BTreeMap::from_iter(found), last_of(&plain, at));
+            let through = plain.iter().filter(|(version, ..)| *version <= at);
+            let last = BTreeMap::from_iter(through.map(|(_, key, bytes)| (key, bytes)));
+            assert!(recent.range(b"r", b"s", at).map(|write| &write.bytes).eq(last.into_values()));
         }
-        let run = recent.take_oldest(Version::ZERO, Duration::ZERO, 8000);
-        let through = run.iter().map(|change| change.position.version).max().unwrap_or_default();
-        let expected = last_of(&plain, through);
-        let expected = expected.iter().map(|(key, value)| (&key[..], value.as_deref()));
-        assert!(run.iter().map(|change| (change.key(), change.value())).eq(expected));
-        plain.retain(|(version, ..)| *version > through);
-        assert_eq!(recent.queue.len(), plain.len());
+        if prng.chance(1, 3) {
+            recent.drop_stored();
+            plain.retain(|(version, ..)| *version > floor);
+            assert_eq!(recent.queue.len(), plain.len());
+            let writes = recent.select_oldest(&mut floor, Duration::ZERO, 8000);
+            let through = plain.iter().filter(|(version, ..)| *version <= floor);
+            assert!(writes.iter().map(|write| &write.bytes).eq(through.map(|(.., bytes)| bytes)));
+            assert!(plain.len() - writes.len() <= 8000 / CHANGE_OVERHEAD_BYTES);
+        }
     }
 }

@@ -8,7 +8,6 @@
 //! Numbers are big-endian. An engine without a matching 's' is cleared, so formats need no migration.
 
 use core::cmp::Ordering;
-use core::ops::Bound;
 use core::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -18,28 +17,25 @@ use common::record::Op;
 use common::table::BOUND_BYTES_MAX;
 use common::{Code, Position, Version};
 
-use crate::Engine;
 use crate::recent::RecentChanges;
+use crate::{Engine, Write};
 
 const FORMAT: u8 = 1;
 const ROW_PREFIX: &[u8] = b"r";
 /// Follows all rows.
 const STATE_KEY: &[u8] = b"s";
-/// Memory beside the key and value in an engine's write buffer.
-const WRITE_OVERHEAD_BYTES: usize = 128;
 
 /// Tells the log of this cluster from that of another, and from itself before a restore.
 pub(crate) type HistoryId = [u64; 2];
 
 pub(crate) struct VersionedRows {
-    pub(crate) engine: Box<dyn Engine>,
+    engine: Box<dyn Engine>,
     /// The state's value before the version.
     state_prefix: Vec<u8>,
-    /// The version of the engine's last change.
+    /// Earlier versions may be gone: it is that of the snapshot, or of the engine's last change.
     pub(crate) floor: Version,
-    /// Records through this version go straight to the engine.
-    pub(crate) direct_through: Version,
-    pub(crate) unflushed_bytes: usize,
+    /// A snapshot is being applied, so the engine cannot be resumed from.
+    is_in_snapshot: bool,
     recent: RecentChanges,
     /// The previous record, if it is a delete. It waits, because only a partial put after it needs the row.
     pending_delete: Option<(Bytes, Position, Duration)>,
@@ -59,8 +55,7 @@ impl VersionedRows {
             engine,
             state_prefix,
             floor: Version(floor.unwrap_or(0)),
-            direct_through: Version::ZERO,
-            unflushed_bytes: 0,
+            is_in_snapshot: false,
             recent: RecentChanges::default(),
             pending_delete: None,
         })
@@ -89,14 +84,9 @@ impl VersionedRows {
         if end.is_some_and(|end| end <= begin) {
             return Ok(Rows::default());
         }
-        let recent = self
-            .recent
-            .range((Bound::Included(begin), end.map_or(Bound::Unbounded, Bound::Excluded)), at);
-        let stored = self.engine.range(
-            row_key(begin),
-            end.map_or(STATE_KEY.to_vec(), |end| row_key(end)),
-            query.is_reverse,
-        );
+        let (begin, end) = (row_key(begin), end.map_or(STATE_KEY.to_vec(), |end| row_key(end)));
+        let recent = self.recent.range(&begin, &end, at);
+        let stored = self.engine.range(begin, end, query.is_reverse);
         let stored =
             stored.map(|entry| entry.and_then(|(key, value)| decode(key.slice(1..), value)));
         if query.is_reverse {
@@ -109,24 +99,29 @@ impl VersionedRows {
     /// Applies the next records, as a `client::View` does.
     pub(crate) fn apply(&mut self, run: &RecordRun, now: Duration) -> Result<(), Error> {
         for record in run.records() {
-            let record = record?.1.share(&run.encoded);
+            let (_, record) = record?;
             if record.key.len() >= BOUND_BYTES_MAX {
                 let detail = format!("nodes serve only keys below {BOUND_BYTES_MAX} bytes");
                 return Err(Error::new(Code::Unsupported, detail));
             }
-            let is_partial = record.op == Op::Put && row::is_partial(&record);
-            let deleted = match self.pending_delete.clone().filter(|_| is_partial) {
+            let may_be_partial = record.op == Op::Put && record.headers().next().is_some();
+            let partial =
+                may_be_partial.then(|| record.share(&run.encoded)).filter(row::is_partial);
+            let deleted = match self.pending_delete.clone().filter(|_| partial.is_some()) {
                 Some((key, ..)) => self.current(&key)?.map(|value| (key, value)),
                 None => None,
             };
             self.apply_pending_delete();
             match record.op {
-                Op::Put if is_partial => {
+                Op::Put if let Some(record) = partial => {
                     let value = row::apply_partial(&record, deleted, self.current(&record.key)?);
                     self.change(&record.key, run.position, Some(&value), now);
                 }
-                Op::Put => self.change(&record.key, run.position, Some(&record.value), now),
-                Op::Delete => self.pending_delete = Some((record.key, run.position, now)),
+                Op::Put => self.change(record.key, run.position, Some(record.value), now),
+                Op::Delete => {
+                    self.pending_delete =
+                        Some((run.encoded.slice_ref(record.key), run.position, now))
+                }
                 // A table's only append is a truncate.
                 Op::Append => self.truncate(run.position.version)?,
             }
@@ -141,24 +136,44 @@ impl VersionedRows {
         }
     }
 
-    /// Moves whole versions to the engine: those that arrived before a time, and more until the rest fits.
-    pub(crate) fn store_oldest(&mut self, arrived_before: Duration, bytes_max: usize) {
-        for change in self.recent.take_oldest(self.floor, arrived_before, bytes_max) {
-            self.store(change.key(), change.position, change.value());
+    /// Drops what an earlier attempt has applied.
+    pub(crate) fn begin_snapshot(&mut self) -> Result<(), Error> {
+        self.pending_delete = None;
+        let is_restart = core::mem::replace(&mut self.is_in_snapshot, true);
+        if is_restart { self.truncate(Version::ZERO) } else { Ok(()) }
+    }
+
+    pub(crate) fn end_snapshot(&mut self, through: Version) {
+        self.apply_pending_delete();
+        self.floor = through;
+        self.is_in_snapshot = false;
+    }
+
+    /// Moves changes to the engine in bulk: those that arrived before a time, if one is given, and the older
+    /// half of twice `kept_bytes`. Returns whether there is room for more. Call it between versions.
+    pub(crate) fn store(
+        &mut self,
+        arrived_before: Option<Duration>,
+        kept_bytes: usize,
+    ) -> Result<bool, Error> {
+        if self.engine.poll()? {
+            self.recent.drop_stored();
+            if arrived_before.is_some() || self.recent.bytes() > 2 * kept_bytes {
+                let arrived_before = arrived_before.unwrap_or_default();
+                let mut writes =
+                    self.recent.select_oldest(&mut self.floor, arrived_before, kept_bytes);
+                if !writes.is_empty() {
+                    writes.extend((!self.is_in_snapshot).then(|| self.state()));
+                    self.engine.write(writes)?;
+                }
+            }
         }
+        Ok(self.recent.bytes() <= kept_bytes * 5 / 2)
     }
 
-    /// Lets the next flush be resumed from. The engine must have whole versions.
-    pub(crate) fn write_state(&mut self) {
-        let next = self.recent.oldest_version().unwrap_or(Version::MAX);
-        assert!(next > self.floor, "{next} is in memory, and the engine is at {}", self.floor);
-        let state = [&self.state_prefix[..], &self.floor.0.to_be_bytes()].concat();
-        self.engine.write(STATE_KEY, Some(&state));
-    }
-
-    pub(crate) fn flush(&mut self) {
-        self.engine.flush();
-        self.unflushed_bytes = 0;
+    fn state(&self) -> Write {
+        let bytes = [STATE_KEY, &self.state_prefix, &self.floor.0.to_be_bytes()].concat().into();
+        Write { bytes, key_length: STATE_KEY.len() }
     }
 
     fn current(&mut self, key: &Bytes) -> Result<Option<Bytes>, Error> {
@@ -166,25 +181,17 @@ impl VersionedRows {
     }
 
     fn get(&mut self, key: &Bytes, at: Version) -> Result<Option<Row>, Error> {
-        if let Some(row) = self.recent.get(key, at) {
-            return Ok(row);
+        let stored_key = row_key(key);
+        if let Some(write) = self.recent.get(&stored_key, at) {
+            return row_of(write).transpose();
         }
-        self.engine.get(&row_key(key))?.map(|value| decode(key.clone(), value)).transpose()
+        self.engine.get(&stored_key)?.map(|value| decode(key.clone(), value)).transpose()
     }
 
     fn change(&mut self, key: &[u8], position: Position, value: Option<&[u8]>, now: Duration) {
-        if position.version <= self.direct_through {
-            return self.store(key, position, value);
-        }
-        self.recent.push(key, position, value, now);
-    }
-
-    fn store(&mut self, key: &[u8], position: Position, value: Option<&[u8]>) {
-        let value = value.map(|value| [&position.versionstamp(), value].concat());
-        self.unflushed_bytes +=
-            WRITE_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Vec::len);
-        self.engine.write(&row_key(key), value.as_deref());
-        self.floor = self.floor.max(position.version);
+        let versionstamp = position.versionstamp();
+        let value = value.map(|value| [&versionstamp, value]).unwrap_or_default();
+        self.recent.push([ROW_PREFIX, key], value, position.version, now);
     }
 
     fn truncate(&mut self, version: Version) -> Result<(), Error> {
@@ -196,22 +203,23 @@ impl VersionedRows {
 
 /// `first` is how a key compares with those that follow it.
 fn merge<'a>(
-    recent: impl Iterator<Item = (&'a Bytes, Option<Row>)>,
+    recent: impl Iterator<Item = &'a Write>,
     stored: impl Iterator<Item = Result<Row, Error>>,
     first: Ordering,
 ) -> impl Iterator<Item = Result<Row, Error>> {
     let (mut recent, mut stored) = (recent.peekable(), stored.peekable());
     core::iter::from_fn(move || {
         loop {
-            let is_next = |(key, _): &(&Bytes, _)| {
-                stored
-                    .peek()
-                    .is_none_or(|row| row.as_ref().is_ok_and(|row| row.key.cmp(key) != first))
+            let key_of = |write: &'a Write| &write.key()[ROW_PREFIX.len()..];
+            let is_next = |write: &&'a Write| {
+                stored.peek().is_none_or(|row| {
+                    row.as_ref().is_ok_and(|row| row.key[..].cmp(key_of(write)) != first)
+                })
             };
-            let Some((key, row)) = recent.next_if(is_next) else { return stored.next() };
-            stored.next_if(|row| row.as_ref().is_ok_and(|row| row.key == key));
-            if let Some(row) = row {
-                return Some(Ok(row));
+            let Some(write) = recent.next_if(is_next) else { return stored.next() };
+            stored.next_if(|row| row.as_ref().is_ok_and(|row| row.key == key_of(write)));
+            if let Some(row) = row_of(write) {
+                return Some(row);
             }
         }
     })
@@ -219,6 +227,13 @@ fn merge<'a>(
 
 fn row_key(key: &[u8]) -> Vec<u8> {
     [ROW_PREFIX, key].concat()
+}
+
+/// `None` for a deletion. It is a copy, so that a waiting response keeps no buffer in memory.
+fn row_of(write: &Write) -> Option<Result<Row, Error>> {
+    write.value()?;
+    let mut value = Bytes::copy_from_slice(&write.bytes);
+    Some(decode(value.split_to(write.key_length).slice(ROW_PREFIX.len()..), value))
 }
 
 fn decode(key: Bytes, mut value: Bytes) -> Result<Row, Error> {

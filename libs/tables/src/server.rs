@@ -36,7 +36,7 @@ pub struct Settings {
     pub node: NodeId,
     /// How long a version stays readable, memory permitting.
     pub history: Duration,
-    /// Memory for the recent changes of all tables. The engines' write buffers take about as much again.
+    /// Memory for the recent changes of all tables. Older ones wait for the engines in 1.5 times as much.
     pub recent_bytes_max: usize,
 }
 

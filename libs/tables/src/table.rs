@@ -25,6 +25,8 @@ pub(crate) struct Table {
     pub(crate) rows: Option<VersionedRows>,
     /// `rows` has all records through this version.
     pub(crate) through: Version,
+    /// Below this version it is still catching up.
+    pub(crate) loading_through: Version,
     pub(crate) priority_stream: Option<StreamId>,
     pub(crate) forks: Vec<Fork>,
     /// Why the table cannot be served.
@@ -42,6 +44,7 @@ impl Table {
         Self {
             rows: None,
             through: Version::ZERO,
+            loading_through: Version::ZERO,
             priority_stream: None,
             forks: Vec::new(),
             failure: None,
@@ -72,7 +75,7 @@ impl Table {
 
     fn answer_or_wait(&mut self, (read, reply, since): (ReadRows, Reply, Duration), now: Duration) {
         let result = self.try_read(&read).or_else(|| self.failure.clone().map(Err));
-        let is_loading = self.rows.as_ref().is_none_or(|rows| self.through < rows.direct_through);
+        let is_loading = self.rows.is_none() || self.through < self.loading_through;
         let has_room = !is_loading || self.waiting.len() < WAITING_FOR_LOAD_MAX;
         if result.is_none() && has_room && now < since + WAIT_MAX {
             let _woken_already = self.wake_follower.try_send(());

@@ -133,11 +133,15 @@ impl Engine for MapEngine {
         Box::new(entries.map(|(key, value)| self.read((key.clone(), value.clone()))))
     }
 
-    fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.map.remove(key);
-        self.map.extend(
-            value.map(|value| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))),
-        );
+    fn write(&mut self, writes: Vec<tables::Write>) -> Result<(), Error> {
+        assert!(self.flushing.is_none(), "a write to an engine that is not ready");
+        let map = self.flushing.insert(self.map.clone());
+        for write in writes {
+            let key = Bytes::copy_from_slice(write.key());
+            map.remove(&key);
+            map.extend(write.value().map(|value| (key, Bytes::copy_from_slice(value))));
+        }
+        Ok(())
     }
 
     fn clear(&mut self) -> Result<(), Error> {
@@ -146,14 +150,15 @@ impl Engine for MapEngine {
         Ok(())
     }
 
-    fn flush(&mut self) {
-        self.flushing = Some(self.map.clone());
-    }
-
+    /// Reads may see a write before this reports it.
     fn poll(&mut self) -> Result<bool, Error> {
-        if self.one_in(2) {
-            self.store.files.borrow_mut().extend(self.flushing.take().map(|map| (self.table, map)));
+        if !self.one_in(4)
+            && let Some(map) = self.flushing.take()
+        {
+            self.store.files.borrow_mut().insert(self.table, map.clone());
+            self.map = map;
+            return Ok(!self.one_in(4));
         }
-        Ok(self.flushing.is_none() || !self.one_in(8))
+        Ok(self.flushing.is_none())
     }
 }
