@@ -151,7 +151,8 @@ impl Session {
             shared_reads: SharedReads::default(),
             ready: BTreeSet::new(),
             alarms: Alarms::default(),
-            table_rotation: 0,
+            // Client ids are random, so the servers share the clients.
+            table_rotation: me.node.0 as usize,
             last_key: 0,
             last_request: REQUEST_NUMBERS,
             done: Vec::new(),

@@ -65,8 +65,8 @@ impl Tables {
             }
             let keys = two_keys(&mut prng, self.keys);
             let committed = db.run_with(RunOptions::new(), async |tx| {
-                for key in keys {
-                    let mut value = Vec::from(tx.get(table, key).await?.unwrap_or_default());
+                for (key, value) in keys.iter().zip(tx.get_many(table, keys).await?) {
+                    let mut value = Vec::from(value.unwrap_or_default());
                     if let Some(counter) = value.first_chunk_mut() {
                         *counter = (u64::from_le_bytes(*counter) + 1).to_le_bytes();
                     }

@@ -42,6 +42,7 @@ pub(crate) struct Settings {
     tls_name: Option<String>,
     table_bytes_max: usize,
     table_load_bytes_max: usize,
+    table_replay_ratio_max: u64,
 }
 
 #[derive(FromPyObject)]
@@ -287,6 +288,7 @@ impl Settings {
         config.limits.timeout = timeout.0;
         config.limits.table_bytes_max = self.table_bytes_max;
         config.limits.table_load_bytes_max = self.table_load_bytes_max;
+        config.limits.table_replay_ratio_max = self.table_replay_ratio_max;
         if let Some((certificate, key)) = self.identity {
             config = config.identity(certificate, key);
         }

@@ -69,6 +69,12 @@ impl Transaction {
         self.0.call(|tx| async move { Ok(tx.get(&table, key.0).await?) })
     }
 
+    fn get_many(&self, table: &Table, keys: Vec<Data>) -> Result<Call> {
+        let table = table.handle.get()?.clone();
+        let keys = Vec::from_iter(keys.into_iter().map(|key| key.0));
+        self.0.call(|tx| async move { Ok(tx.get_many(&table, keys).await?) })
+    }
+
     fn scan(
         &self,
         table: &Table,

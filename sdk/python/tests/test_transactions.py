@@ -23,6 +23,9 @@ def test_reads_see_committed_rows_under_own_writes(db, table):
         tx.delete(table, b"b")
         tx.put(table, "é", bytearray(b"4"))
         assert [tx.get(table, key) for key in ("", "a", "b")] == [b"", binary, None]
+        assert tx.get_many(table, iter(["é", b"b", "a"])) == [b"4", None, binary]
+        with pytest.raises(TypeError):
+            tx.get_many(table, "ab")
         return tx.scan(table)
 
     expected = [(b"", b""), (b"a", binary), ("é".encode(), b"4"), (b"\xff", b"3")]

@@ -42,6 +42,9 @@ pub struct Limits {
     /// A table that is estimated to need more memory than this is not loaded, but read from the cluster.
     /// Default: 16 MiB.
     pub table_load_bytes_max: usize,
+    /// A table is also read from the cluster while it gets more than this many records for each row that this
+    /// client reads. `u64::MAX` keeps it in memory. Default: 8.
+    pub table_replay_ratio_max: u64,
     /// So many versions stay readable without an open transaction, memory permitting.
     #[doc(hidden)]
     pub history_versions: u64,
@@ -203,6 +206,7 @@ impl Default for Limits {
             timeout: Duration::from_secs(30),
             table_bytes_max: 1 << 30,
             table_load_bytes_max: 16 << 20,
+            table_replay_ratio_max: 8,
             history_versions: 0,
         }
     }

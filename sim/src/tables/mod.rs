@@ -144,6 +144,7 @@ impl Application {
         let mut limits = Limits::default();
         limits.timeout = self.workload.tick * 100;
         limits.table_load_bytes_max *= self.below(2) as usize;
+        limits.table_replay_ratio_max *= self.below(3).min(1);
         limits.history_versions = self.below(2) << self.below(24);
         Database::on_session(self.session.clone(), self.executor.clock.clone(), limits).await
     }

@@ -63,7 +63,7 @@ fn a_late_read_advances_its_transaction_only_if_the_closure_cannot_tell() {
             let old = ReadRows::new(
                 table.stream().id(),
                 db.latest_version().await.unwrap(),
-                RowQuery::key(b"none"),
+                RowQuery::key(b"new"),
             );
             put(&db, &table, "new", case).await;
             // Until the node has dropped the version for lack of memory.
@@ -115,12 +115,15 @@ fn either_server_of_a_table_is_enough() {
     run(async {
         for node in [1, 2] {
             let config = Config::new(cluster.addresses(), directory.path().join("tls/ca.pem"));
-            let (db, table) = remote_at(config.server_name(DEVELOPMENT_NAME)).await;
+            let config = config.server_name(DEVELOPMENT_NAME);
+            let (db, table) = remote_at(config.clone()).await;
             // A file is in the way of the table's directory.
             let tables = cluster.node_directory(node).join("tables");
             std::fs::create_dir_all(&tables).unwrap();
             std::fs::write(tables.join(table.stream().id().0.to_string()), "").unwrap();
-            for value in ["1", "2"] {
+            // Each client starts at a server of its own choice.
+            for value in ["1", "2"].repeat(12) {
+                let (db, table) = remote_at(config.clone()).await;
                 put(&db, &table, "k", value).await;
                 assert_eq!(
                     db.run(async |tx| tx.get(&table, "k").await).await.unwrap().unwrap(),
@@ -128,10 +131,8 @@ fn either_server_of_a_table_is_enough() {
                 );
             }
             db.delete(table.stream()).await.unwrap();
-            // The next table then has its servers in the same order.
-            db.stream(&node.to_string()).await.unwrap();
         }
-        assert!([1, 2].iter().any(|node| cluster.stderr(*node).contains("table_cache")));
+        assert!([1, 2].iter().all(|node| cluster.stderr(*node).contains("table_cache")));
     });
 }
 
@@ -175,5 +176,39 @@ fn rows_expire_only_at_the_age_of_their_table() {
         for kept in &tables[..2] {
             assert_eq!(db.offsets(kept.stream()).await.unwrap().end.0, 5000);
         }
+    });
+}
+
+#[test]
+fn a_client_stops_replaying_a_busy_table_and_loads_it_again_once_it_is_quiet() {
+    with_node(async |node, db| {
+        let reader = Database::connect(Config::local(node.directory())).await.unwrap();
+        let (written, read) = (db.table("t").await.unwrap(), reader.table("t").await.unwrap());
+        let get = async |keys: &[&str]| {
+            reader.run(async |tx| tx.get_many(&read, keys).await).await.unwrap()
+        };
+        let keep_busy = async || {
+            for round in 0..30_u8 {
+                db.run(async |tx| {
+                    (0..500).try_for_each(|key| tx.put(&written, key.to_string(), [round]))
+                })
+                .await
+                .unwrap();
+                assert_eq!(get(&["none", "7"]).await, [None, Some(vec![round].into())]);
+                assert!(round > 3 || read.memory_bytes() > 0);
+            }
+            assert_eq!(read.memory_bytes(), 0);
+        };
+        keep_busy().await;
+        assert_eq!(get(&["7"; 650]).await, vec![Some(vec![29].into()); 650]);
+        assert!(read.memory_bytes() > 0, "a transaction with many reads loads it");
+        keep_busy().await;
+        for _ in 0..45 {
+            assert_eq!(
+                reader.run(async |tx| tx.scan(&read, Range::all()).await).await.unwrap().len(),
+                500
+            );
+        }
+        assert!(read.memory_bytes() > 0);
     });
 }

@@ -64,6 +64,7 @@ class Transaction(Writes):
         self._inner = inner
 
     get = tracked(_method(aio.Transaction.get))
+    get_many = tracked(_method(aio.Transaction.get_many))
     scan = tracked(_method(aio.Transaction.scan))
     delete_range = tracked(_method(aio.Transaction.delete_range))
     read_version = tracked(_method(aio.Transaction.read_version))

@@ -3,6 +3,7 @@
 mod expiry;
 mod read_versions;
 mod reads;
+mod replay;
 mod replica;
 
 use core::fmt;
@@ -17,8 +18,8 @@ use crate::{Code, Database, Error, Result, Stream, lock};
 
 /// Ordered keys with values, read and written in a [`Transaction`](crate::Transaction). Cheap to clone.
 ///
-/// The first read of a small table loads its rows, which stay in memory while the [`Database`] lives. A large
-/// table is read from the cluster; see [`Limits`](crate::Limits).
+/// The first read of a small table loads its rows, which then stay in memory. A large table, and one that
+/// changes far more than this client reads it, is read from the cluster; see [`Limits`](crate::Limits).
 #[derive(Clone)]
 pub struct Table {
     pub(crate) stream: Stream,

@@ -33,6 +33,12 @@ impl ReadVersions {
         self.hold(latest)
     }
 
+    /// The versions from the lowest to the latest.
+    pub(crate) fn span(&self) -> u64 {
+        let lowest = self.lowest();
+        lock(&self.0).latest.0.saturating_sub(lowest.0)
+    }
+
     pub(crate) fn lowest(&self) -> Version {
         lock(&self.0).counts.keys().next().copied().unwrap_or(Version::MAX)
     }

@@ -1,4 +1,4 @@
-//! Reads rows from the table's replica in memory or, if the table is large, from a node that serves it.
+//! Reads rows from the table's replica in memory or, if that costs too much, from a node that serves it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,7 +8,8 @@ use common::table::{BOUND_BYTES_MAX, TABLE_SERVERS};
 
 use crate::{Code, Database, Table, Version, lock};
 
-/// After so many reads from the cluster, a table that has become small is loaded.
+/// After so many reads from the cluster, a table that has become small or quiet is loaded. For one that is
+/// only busy, each row counts.
 const REMOTE_READS: u32 = 10_000;
 
 /// What a read does if the node no longer has its version.
@@ -28,13 +29,45 @@ impl Table {
         query: &RowQuery,
         if_too_old: IfTooOld,
     ) -> Result<Rows, Error> {
+        let page = self.local_or_remote_rows(db, version, query, if_too_old).await?;
+        // A node may lack the version of a long transaction, and a read with `Load` cannot take another.
+        let may_drop = if_too_old == IfTooOld::Fail
+            && db.0.read_versions.span() < db.0.knobs.versions_per_second;
+        let (mut replay, row_count) = (self.replica.replay(), page.rows.len().max(1));
+        let counted = if replay.is_dropped() { row_count as u32 } else { 1 };
+        self.replica
+            .remote_reads_left
+            .update(Relaxed, Relaxed, |left| left.saturating_sub(counted));
+        replay.note_read(row_count as u64);
+        if may_drop && replay.take_excess() {
+            drop(replay);
+            self.unload(db);
+        }
+        Ok(page)
+    }
+
+    /// Loads the table at its next read, if it was dropped only for being busy.
+    pub(crate) fn expect_many_reads(&self) {
+        if self.replica.replay().undo_drop() {
+            self.replica.remote_reads_left.store(0, Relaxed);
+        }
+    }
+
+    async fn local_or_remote_rows(
+        &self,
+        db: &Database,
+        version: Version,
+        query: &RowQuery,
+        if_too_old: IfTooOld,
+    ) -> Result<Rows, Error> {
         let reads_left = &self.replica.remote_reads_left;
-        if reads_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+        if reads_left.load(Relaxed) == 0 {
             match self.local_rows(version, query).await {
                 Err(error) if error.code() == Code::TableTooLarge => self.unload(db),
                 result => return result,
             }
         }
+        let was_dropped = self.replica.replay().is_dropped();
         let refused = match self.remote_rows(db, version, query).await {
             Err(error) => error,
             rows => return rows,
@@ -44,7 +77,13 @@ impl Table {
             code if is_not_served(code) => usize::MAX,
             _ => return Err(refused),
         });
-        match self.local_rows(version, query).await {
+        self.replica.replay().keep_for_good();
+        let mut loaded = self.local_rows(version, query).await;
+        // It may have joined a load that was refused before.
+        if was_dropped && loaded.as_ref().is_err_and(|error| error.code() == Code::TableTooLarge) {
+            loaded = self.local_rows(version, query).await;
+        }
+        match loaded {
             Err(error) if error.code() == Code::TableTooLarge => {
                 self.unload(db);
                 let detail =

@@ -7,7 +7,7 @@
 //! One fetch runs at a time. Every waiting reader polls it, so a cancelled reader loses no progress.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use client::handle::SessionHandle;
 use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
 use super::ReadVersions;
+use super::replay::ReplayCost;
 use crate::{Database, Stream, lock};
 
 /// A view that is this many records behind, plus four for each row, loads the snapshot instead.
@@ -39,6 +40,7 @@ struct Source {
     bytes_max: usize,
     /// A table with a higher estimate is not loaded.
     load_bytes_max: AtomicUsize,
+    replay: Mutex<ReplayCost>,
     history_versions: u64,
     pull_bytes_max: u64,
     priority_stream: Mutex<Option<StreamId>>,
@@ -75,6 +77,7 @@ impl Replica {
             read_versions: db.0.read_versions.clone(),
             bytes_max: db.0.limits.table_bytes_max,
             load_bytes_max: db.0.limits.table_load_bytes_max.into(),
+            replay: ReplayCost::new(db.0.limits.table_replay_ratio_max).into(),
             history_versions: db.0.limits.history_versions,
             pull_bytes_max: db.0.knobs.pull_bytes_max,
             priority_stream: Mutex::default(),
@@ -96,7 +99,7 @@ impl Replica {
             let fetch = {
                 let state = &mut *lock(&self.state);
                 if state.view.through() >= version {
-                    state.records_behind = Some(0);
+                    self.replay().note_replayed(state.records_behind.replace(0).unwrap_or(0));
                     return Ok(read(&state.view));
                 }
                 self.fetch(state, version)
@@ -108,6 +111,9 @@ impl Replica {
     /// Asks for the latest changes without waiting for them. A transaction does so beside its request for a
     /// read version, so that both take one round trip. [`Replica::read`] repeats a fetch that fails.
     pub(crate) fn prefetch(self: &Arc<Self>) {
+        if self.remote_reads_left.load(Ordering::Relaxed) > 0 {
+            return;
+        }
         // An earlier prefetch may have its response, which is then out of date.
         for _ in 0..2 {
             let fetch = {
@@ -154,6 +160,10 @@ impl Replica {
         }
     }
 
+    pub(super) fn replay(&self) -> MutexGuard<'_, ReplayCost> {
+        lock(&self.source.replay)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         lock(&self.state).view.bytes()
     }
@@ -189,6 +199,7 @@ impl Source {
                 if records_behind > Some(CATCH_UP_RECORDS + 4 * view.key_count())
                     && pulled.through < want
                 {
+                    lock(&self.replay).note_replayed(CATCH_UP_RECORDS);
                     return Ok(());
                 }
                 state.records_behind = records_behind.map(|behind| behind + count);
@@ -251,6 +262,10 @@ impl Source {
 
 impl SnapshotSink for Loader {
     async fn admit(&mut self, table: &StreamState) -> Result<(), Error> {
+        if !lock(&self.source.replay).allows_load(table.next_offset) {
+            let detail = format!("table {:?} changes more than it is read", self.source.table.name);
+            return Err(Error::new(Code::TableTooLarge, detail));
+        }
         let estimate = snapshot::view_bytes(&self.source.session, table).await?;
         if estimate > self.source.load_bytes_max.load(Ordering::Relaxed) as u64 {
             let detail = format!("table {:?} needs about {estimate} bytes", self.source.table.name);

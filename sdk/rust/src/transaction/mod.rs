@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use common::catalog::Kind;
 use common::message::RowQuery;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{BoxFuture, Shared, try_join_all};
 
 use self::buffer::Isolation;
 pub(crate) use self::buffer::{Buffer, Read};
@@ -19,6 +19,9 @@ pub use self::read_range::ReadRange;
 use crate::range::owned;
 use crate::table::{IfTooOld, ReadVersionGuard};
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
+
+/// Of one `get_many`.
+const CONCURRENT_GETS_MAX: usize = 100;
 
 /// Reads at one version, with the transaction's own writes on top. Writes are sent when the closure returns.
 ///
@@ -47,6 +50,8 @@ struct Open {
     /// Whether the closure could notice another read version.
     is_version_fixed: bool,
     has_advanced: bool,
+    /// Gets and scans so far.
+    read_count: u64,
     /// Calls of `delete_range` that have begun and not returned. One that was dropped stays.
     deletion_count: i64,
 }
@@ -80,6 +85,20 @@ impl Transaction {
                 return Ok(value);
             }
         }
+    }
+
+    /// The values of several keys, in their order. If a node serves the table, they share their round trips.
+    pub async fn get_many(
+        &self,
+        table: &Table,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Vec<Option<Bytes>>> {
+        let keys = Vec::from_iter(keys.into_iter().map(owned));
+        let mut values = Vec::with_capacity(keys.len());
+        for some in keys.chunks(CONCURRENT_GETS_MAX) {
+            values.extend(try_join_all(some.iter().map(|key| self.get(table, key))).await?);
+        }
+        Ok(values)
     }
 
     /// The keys and values of a range. A concurrent insert into it is a conflict too.

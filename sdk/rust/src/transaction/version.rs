@@ -13,6 +13,9 @@ use crate::retry::reads_hold;
 use crate::table::IfTooOld;
 use crate::{Code, Result, Table, Version};
 
+/// An attempt with more reads could spend its whole timeout on round trips.
+const MANY_READS: u64 = 500;
+
 impl Transaction {
     /// The version that all reads see. It includes every commit acknowledged before the attempt began.
     pub async fn read_version(&self) -> Result<Version> {
@@ -49,6 +52,13 @@ impl Transaction {
         query: &RowQuery,
     ) -> Result<(Rows, Version)> {
         let version = self.version_for(table).await?;
+        let read_count = self.update(|open| {
+            open.read_count += 1;
+            Ok(open.read_count)
+        })?;
+        if read_count > MANY_READS {
+            table.expect_many_reads();
+        }
         match self.rows_at(table, query, version, IfTooOld::Fail).await {
             Err(error) if error.code() == Code::TooOld => {}
             rows => return Ok((self.keep_error(rows)?, version)),

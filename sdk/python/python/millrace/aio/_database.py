@@ -50,12 +50,14 @@ async def open_database(
     connect_timeout: float = 10,
     table_bytes_max: int = 1 << 30,
     table_load_bytes_max: int = 16 << 20,
+    table_replay_ratio_max: int = 8,
 ) -> Database:
     """Connects to the local node or cluster on `dir`, or to `addresses` (host:port) with `tls_ca`.
 
     `timeout` is how many seconds a call retries, and `connect_timeout` how long this one waits for a node.
     `table_bytes_max` limits the memory of each table and scan. A table that would need more than
-    `table_load_bytes_max` is not loaded, but read from the cluster.
+    `table_load_bytes_max` is not loaded, but read from the cluster. So is one that gets over
+    `table_replay_ratio_max` records for each row that this client reads.
     """
     if (tls_cert is None) != (tls_key is None):
         raise ValueError("give both tls_cert and tls_key, or neither")
@@ -67,6 +69,7 @@ async def open_database(
         "tls_name": tls_name,
         "table_bytes_max": table_bytes_max,
         "table_load_bytes_max": table_load_bytes_max,
+        "table_replay_ratio_max": table_replay_ratio_max,
     }
     return Database(await wait(_native.connect(settings, timeout, connect_timeout, is_blocking)))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from typing import Any, TypeVar, overload
 from uuid import UUID
@@ -148,6 +148,14 @@ class Transaction(Writes):
         """The value of a key. A snapshot read causes no conflict."""
         return await wait(self._reader(snapshot).get(table, key))
 
+    async def get_many(
+        self, table: Table, keys: Iterable[Data], *, snapshot: bool = False
+    ) -> list[bytes | None]:
+        """The values of several keys, in their order. They share their round trips."""
+        if isinstance(keys, str):
+            raise TypeError("keys must be a collection of keys, not one str")
+        return await wait(self._reader(snapshot).get_many(table, list(keys)))
+
     async def scan(
         self,
         table: Table,
@@ -182,6 +190,7 @@ class _Attempt(Transaction):
     """The transaction that a body gets."""
 
     get = TrackedAsync()
+    get_many = TrackedAsync()
     scan = TrackedAsync()
     delete_range = TrackedAsync()
     read_version = TrackedAsync()
