@@ -9,7 +9,9 @@ use common::record::Record;
 use common::retention::{Policy, managed};
 use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
 
-use super::keys::{KeyMap, Status};
+use super::index::Input;
+use super::keys::Status;
+use super::partitions::TemporaryDirectory;
 use super::{Head, Scan, Snapshot, describe, format};
 use crate::handle::SessionHandle;
 use crate::{Error, RecordRun, Transaction, conflict_key};
@@ -34,6 +36,9 @@ pub struct Compaction {
     pub expired_through: Version,
     /// Memory for keys; further keys take further passes. Default: 128 MiB.
     pub key_bytes_max: usize,
+    /// With a temporary file there, all further keys take one more pass together. Default: none.
+    #[doc(hidden)]
+    pub temporary_directory: Option<TemporaryDirectory>,
     /// The size of a chunk, unless one record is larger. Default: 1 MiB.
     pub chunk_bytes: usize,
     /// Whether to write a snapshot even without new records, to drop tombstones. Default: no.
@@ -49,6 +54,7 @@ impl Default for Compaction {
             trim_through: Version::MAX,
             expired_through: Version::ZERO,
             key_bytes_max: 128 << 20,
+            temporary_directory: None,
             chunk_bytes: 1 << 20,
             rewrites: false,
         }
@@ -198,7 +204,8 @@ impl<'a> Writer<'a> {
 
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
-        let (mut keys, last_offset) = self.index_keys(previous).await?;
+        let input = Input { handle: self.handle, previous, through: self.new.through };
+        let (mut keys, last_offset) = input.index(self.settings).await?;
 
         let (marked, since) = previous.compacted_since;
         let is_mark_over = since.0 <= self.settings.tombstones_through;
@@ -233,25 +240,6 @@ impl<'a> Writer<'a> {
             self.append(format::encode_manifest(&self.new)).await?;
         }
         Ok(self.new)
-    }
-
-    async fn index_keys(&self, previous: &Snapshot) -> Result<(KeyMap, Offset), Error> {
-        let (mut keys, mut last_offset) = (KeyMap::new(self.settings.key_bytes_max), Offset::ZERO);
-        loop {
-            let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
-            while let Some(runs) = scan.next().await? {
-                for run in &runs {
-                    for record in run.records() {
-                        let (offset, record) = record?;
-                        keys.observe(offset, &record);
-                        last_offset = offset;
-                    }
-                }
-            }
-            if keys.end_pass() {
-                return Ok((keys, last_offset));
-            }
-        }
     }
 
     async fn push(&mut self, run: &RecordRun, offset: Offset, record: &[u8]) -> Result<(), Error> {

@@ -1,25 +1,27 @@
 //! Decides which records a compaction keeps. A view of the kept records equals a view of all of them.
 
-use std::collections::BTreeMap;
-
 use common::Offset;
 use common::record::{Op, RecordRef};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::row;
 
-/// Memory that a key takes in the map, beside its own bytes.
-const ENTRY_BYTES: usize = 80;
+#[expect(clippy::disallowed_types, reason = "no result depends on its order")]
+type ByKey<T> = std::collections::HashMap<Box<[u8]>, T>;
 
-/// Finds each record's status. It takes the keys in ranges that fit its memory, with one or two passes over
-/// the records for each range.
+/// Memory that a key takes in the map, beside its own bytes.
+const ENTRY_BYTES: usize = 96;
+
+/// Finds each record's status. It takes the keys in ranges of hashes that fit its memory, with one or two
+/// passes over the records for each range.
 #[derive(Debug, Default)]
 pub(super) struct KeyMap {
     /// For each key of the range, the offset from which its records are needed. `None`: all records, because
     /// a partial put moved the row to another key.
-    needed_from: BTreeMap<Box<[u8]>, Option<Offset>>,
-    begin: Box<[u8]>,
+    needed_from: ByKey<Option<Offset>>,
+    begin: u64,
     /// Exclusive. It moves down whenever the map is full.
-    end: Option<Box<[u8]>>,
+    end: Option<u64>,
     bytes: usize,
     bytes_max: usize,
     /// Whether a record of the range may have another status than [`Status::Needed`].
@@ -49,14 +51,25 @@ impl KeyMap {
         if !self.is_storing {
             return self.insert(offset, record);
         }
-        let (byte, shift) = self.next_bits();
+        self.store(self.index, self.status_in_range(offset, record));
+        self.index += 1;
+    }
+
+    /// Keeps the status of the record with this index in a pass. `Needed` changes nothing.
+    pub(super) fn store(&mut self, index: usize, status: Status) {
+        let (byte, shift) = bits_of(index);
         self.earlier.resize(self.earlier.len().max(byte + 1), 0);
-        self.earlier[byte] |= (self.status_in_range(offset, record) as u8) << shift;
+        self.earlier[byte] |= (status as u8) << shift;
+    }
+
+    /// Whether some keys have to wait for another pass.
+    pub(super) const fn has_overflowed(&self) -> bool {
+        self.end.is_some()
     }
 
     /// Returns whether all statuses are known.
     pub(super) fn end_pass(&mut self) -> bool {
-        let Some(end) = self.end.clone() else { return true };
+        let Some(end) = self.end else { return true };
         if self.has_obsolete && !self.is_storing {
             self.is_storing = true;
         } else {
@@ -68,17 +81,12 @@ impl KeyMap {
 
     /// Takes the next record of the last pass.
     pub(super) fn next_status(&mut self, offset: Offset, record: &RecordRef<'_>) -> Status {
-        let (byte, shift) = self.next_bits();
+        let (byte, shift) = bits_of(self.index);
+        self.index += 1;
         let stored = self.earlier.get(byte).map_or(0, |bits| (bits >> shift) & 3);
         let found =
             [Status::Tombstone, Status::Superseded].into_iter().find(|of| *of as u8 == stored);
         found.unwrap_or_else(|| self.status_in_range(offset, record))
-    }
-
-    const fn next_bits(&mut self) -> (usize, usize) {
-        let index = self.index;
-        self.index += 1;
-        (index / 4, index % 4 * 2)
     }
 
     fn insert(&mut self, offset: Offset, record: &RecordRef<'_>) {
@@ -103,10 +111,11 @@ impl KeyMap {
     }
 
     fn covers(&self, key: &[u8]) -> bool {
-        *key >= *self.begin && self.end.as_deref().is_none_or(|end| key < end)
+        let hash = xxh3_64(key);
+        hash >= self.begin && self.end.is_none_or(|end| hash < end)
     }
 
-    fn status_in_range(&self, offset: Offset, record: &RecordRef<'_>) -> Status {
+    pub(super) fn status_in_range(&self, offset: Offset, record: &RecordRef<'_>) -> Status {
         if !self.has_obsolete || !self.covers(record.key) {
             return Status::Needed;
         }
@@ -123,13 +132,24 @@ impl KeyMap {
             return;
         }
         self.needed_from.insert(key.into(), Some(offset));
-        self.bytes += key.len() + ENTRY_BYTES;
+        self.bytes += entry_bytes(key);
         while self.bytes > self.bytes_max && self.needed_from.len() > 1 {
-            let (last, _) = self.needed_from.pop_last().expect("it has several keys");
-            self.bytes -= last.len() + ENTRY_BYTES;
-            self.end = Some(last);
+            let end = self.end.unwrap_or(u64::MAX);
+            let dropped @ 1.. = (end - self.begin) / 4 else { return };
+            let end = *self.end.insert(end - dropped);
+            let gone = self.needed_from.extract_if(|key, _| xxh3_64(key) >= end);
+            self.bytes -= gone.map(|(key, _)| entry_bytes(&key)).sum::<usize>();
         }
     }
+}
+
+pub(super) const fn entry_bytes(key: &[u8]) -> usize {
+    key.len() + ENTRY_BYTES
+}
+
+/// The byte and the shift of a record's status.
+const fn bits_of(index: usize) -> (usize, usize) {
+    (index / 4, index % 4 * 2)
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@
 mod chunks;
 mod compact;
 mod format;
+mod index;
 mod keys;
 mod manifest;
+pub(crate) mod partitions;
 pub(crate) mod table_reader;
 mod tables;
 

@@ -1,7 +1,8 @@
 //! Keeps tables compacted. One node runs this; a second one at the same time only wastes work.
 //!
 //! A table gets a new snapshot once the records after the last one are as large as it is, so opening it reads
-//! at most about twice its live data. The trim follows later, so that readers near the end need not reload.
+//! about twice its live data, unless it is large and busy. The trim follows later, so that readers near the
+//! end need not reload.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use common::internal::Selector;
 use common::message::StreamState;
 use common::{Offset, StreamId, Version};
 
+use super::partitions::TemporaryDirectory;
 use super::{Compaction, Snapshot, bytes_from, compact};
 use crate::Error;
 use crate::handle::SessionHandle;
@@ -20,6 +22,10 @@ const DOUBLINGS_MAX: u32 = 9;
 /// See [`TableCompactor::lag_max`].
 const LAG_UNIT_BYTES: u64 = 16 << 20;
 const LAG_FACTOR_MAX: u64 = 24;
+/// Until the trim has caught up with a snapshot of this size, the next one needs so many times its bytes. An
+/// earlier one would free little space, and clients read such a busy table from the nodes.
+const BUSY_BYTES_MIN: u64 = 4 << 20;
+const BUSY_FACTOR: u64 = 8;
 
 /// Settings, and what is known of each table.
 #[derive(Debug)]
@@ -34,6 +40,9 @@ pub struct TableCompactor {
     /// values leave a quiet one. A table of N times 16 MiB waits N times as long, up to 24. Default: none.
     #[doc(hidden)]
     pub lag_max: Option<Duration>,
+    /// See [`Compaction::temporary_directory`].
+    #[doc(hidden)]
+    pub temporary_directory: Option<TemporaryDirectory>,
     tables: BTreeMap<StreamId, Progress>,
 }
 
@@ -57,6 +66,7 @@ impl Default for TableCompactor {
             trim_delay: Duration::from_mins(1),
             tombstone_retention: Duration::from_hours(1),
             lag_max: None,
+            temporary_directory: None,
             tables: BTreeMap::new(),
         }
     }
@@ -105,6 +115,7 @@ impl TableCompactor {
         let settings = Compaction {
             trim_through: ages.older_than(self.trim_delay),
             tombstones_through: ages.older_than(self.tombstone_retention),
+            temporary_directory: self.temporary_directory.clone(),
             ..Compaction::within(&knobs)
         };
         let mut failed = Vec::new();
@@ -152,7 +163,10 @@ impl Progress {
     ) -> Result<(), Error> {
         let table = state.stream;
         let is_due = |snapshot: &Snapshot| {
-            bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(snapshot.bytes)
+            let is_busy =
+                snapshot.bytes > BUSY_BYTES_MIN && snapshot.through > settings.trim_through;
+            let dirty_bytes_max = snapshot.bytes * if is_busy { BUSY_FACTOR } else { 1 };
+            bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(dirty_bytes_max)
                 || (snapshot.through < self.overdue && snapshot.end_offset < state.next_offset)
         };
         if is_due(&self.snapshot) {

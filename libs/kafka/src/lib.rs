@@ -93,6 +93,9 @@ pub struct Config {
     pub transactional_id_expiration: Duration,
     /// Ages that were measured before this start, so that a restart does not prolong retention.
     pub ages: VersionAges,
+    /// For the keys of a large compaction.
+    #[doc(hidden)]
+    pub temporary_directory: Option<client::internal::TemporaryDirectory>,
 }
 
 impl Config {
@@ -114,6 +117,7 @@ impl Config {
             atomic_bytes_max: 32 << 20,
             producer_expiration: Duration::from_hours(24),
             transactional_id_expiration: Duration::from_hours(7 * 24),
+            temporary_directory: None,
             ages: VersionAges::default(),
         }
     }

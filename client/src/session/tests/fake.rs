@@ -115,6 +115,8 @@ pub(super) struct Fake {
     pub(super) commit_requests: u64,
     /// Seen on the wire, for scripted tests: the name of each message to the cluster.
     pub(super) seen: Vec<&'static str>,
+    /// The streams of each pull from version zero.
+    pub(super) scanned: Vec<StreamId>,
 }
 
 impl Fake {
@@ -166,6 +168,7 @@ impl Fake {
             done: Vec::new(),
             commit_requests: 0,
             seen: Vec::new(),
+            scanned: Vec::new(),
         }
     }
 
@@ -215,6 +218,11 @@ impl Fake {
                     let from = self.session.me_at(to.node);
                     assert_eq!(from.incarnation, *incarnation);
                     self.seen.push(message.name());
+                    if let Message::Pull(pull) = &message
+                        && pull.after == Version::ZERO
+                    {
+                        self.scanned.extend(&pull.streams);
+                    }
                     self.network.push(Envelope { from, to, epoch, message });
                 }
                 Output::Arm { at, .. } => self.armed = Some(at),

@@ -1,5 +1,6 @@
 //! Tests the session against a fake cluster, with scripted cases and with seeded random runs.
 
+mod costs;
 mod fake;
 mod pulls;
 mod random;

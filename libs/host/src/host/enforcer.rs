@@ -24,7 +24,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use client::Enforced;
 use client::async_client::{Client, Tidied};
+use client::internal::TemporaryDirectory;
 use client::internal::{take_ledger_changes, unseen_streams};
+use client::snapshot::TableCompactor;
 use common::internal::LedgerReplica;
 use common::message::ReadLedger;
 use common::retention::{CURSORS_MAX, Expiry};
@@ -70,6 +72,7 @@ struct Passes {
     interval: Duration,
     /// With an archive, its grace period.
     compaction_lag_max: Option<Duration>,
+    temporary_directory: TemporaryDirectory,
     ages: AgesFile,
     audit: AuditRetention,
     purge: Purge,
@@ -123,6 +126,7 @@ impl Enforcer {
             lookups: Some(queues),
             interval: config.retention_pass,
             compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
+            temporary_directory: tables::temporary_directory(config),
             ages,
             audit: AuditRetention::new(node, &config.knobs),
             purge: Purge::new(described_max),
@@ -181,9 +185,11 @@ impl Passes {
                 None => match self.cluster.try_connect().await {
                     Ok(connected) => {
                         let duty = self.duty.subscribe();
-                        let lag_max = self.compaction_lag_max;
+                        let mut compactor = TableCompactor::default();
+                        compactor.lag_max = self.compaction_lag_max;
+                        compactor.temporary_directory = Some(self.temporary_directory.clone());
                         let groups = Rc::clone(&groups);
-                        spawn_local(tables::compact(connected.clone(), groups, duty, lag_max));
+                        spawn_local(tables::compact(connected.clone(), groups, duty, compactor));
                         spawn_local(tables::expire(connected.clone(), self.duty.subscribe()));
                         let lookups = self.lookups.take().expect("it connects once");
                         spawn_local(ledger_reads::serve(connected.clone(), lookups));

@@ -81,6 +81,7 @@ impl Gateway {
             cluster.0.iter_mut().chain(known).for_each(|address| address.insert_str(0, "quic://"));
         }
         config.knobs = host.knobs.clone();
+        config.temporary_directory = Some(super::tables::temporary_directory(host));
         config.ages = Arc::unwrap_or_clone(AgesFile::open(&host.directory)?.ages());
         let advertised = match config.host.parse() {
             Ok(ip) => SocketAddr::new(ip, config.port).to_string(),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::internal::TemporaryDirectory;
 use client::snapshot::{self, Compaction, TableCompactor};
 use client::{Client, Error};
 use common::ages::VersionAges;
@@ -15,6 +16,7 @@ use millrace_client::{Database, Limits};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
+use super::config::Config;
 use super::groups::Groups;
 
 /// Opening a busy table reads its snapshot and the writes of about this long.
@@ -25,6 +27,8 @@ const LARGE_BYTES: u64 = 16 << 20;
 const HUGE_BYTES: u64 = 256 << 20;
 /// Memory for the table that is being scanned for expired rows.
 const EXPIRY_TABLE_BYTES_MAX: usize = 64 << 20;
+/// Beyond the log's reserve. It is more than served tables need.
+const TEMPORARY_FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// The measured ages, while this node enforces retention.
 pub(super) type Duty = Option<Arc<VersionAges>>;
@@ -41,11 +45,10 @@ pub(super) async fn compact(
     client: Client,
     groups: Rc<Groups>,
     duty: watch::Receiver<Duty>,
-    lag_max: Option<Duration>,
+    mut compactor: TableCompactor,
 ) {
     let mut large = LargeCompactions::default();
-    let (mut compactor, mut knew_groups) = (TableCompactor::default(), true);
-    compactor.lag_max = lag_max;
+    let mut knew_groups = true;
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
         let Some(ages) = duty.borrow().clone() else {
@@ -87,6 +90,17 @@ pub(super) async fn expire(client: Client, mut duty: watch::Receiver<Duty>) {
         for (table, error) in expirer.pass(&db, &ages).await.unwrap_or_default() {
             tracing::warn!(code = "expiry_failed", table, "{error}");
         }
+    }
+}
+
+pub(super) fn temporary_directory(config: &Config) -> TemporaryDirectory {
+    TemporaryDirectory {
+        path: config.directory.clone(),
+        reserve_bytes: config.disk.reserve_free_bytes.saturating_add(TEMPORARY_FREE_BYTES_MIN),
+        free_bytes: |file| {
+            let space = rustix::fs::fstatvfs(file)?;
+            Ok(space.f_bavail.saturating_mul(space.f_frsize))
+        },
     }
 }
 

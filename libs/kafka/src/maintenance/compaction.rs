@@ -193,6 +193,8 @@ impl Gateway {
     fn rule_of(&self, settings: Settings<'_>) -> Rule {
         let lag_max =
             settings.duration("max.compaction.lag.ms").min(settings.duration("segment.ms"));
+        let mut compaction = Compaction::within(&self.config.knobs);
+        compaction.temporary_directory.clone_from(&self.config.temporary_directory);
         Rule {
             bytes_min: self.config.compaction_bytes_min.min(settings.number("segment.bytes")),
             dirty_ratio: settings.text("min.cleanable.dirty.ratio").parse().unwrap_or_default(),
@@ -203,7 +205,7 @@ impl Gateway {
             delay: TOPIC_DELAY.min(lag_max).max(settings.duration("min.compaction.lag.ms")),
             tombstone_retention: settings.duration("delete.retention.ms"),
             sweeps: true,
-            compaction: Compaction::within(&self.config.knobs),
+            compaction,
         }
     }
 }

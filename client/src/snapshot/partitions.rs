@@ -1,0 +1,128 @@
+//! Keys that do not fit a compaction's memory, partitioned by hash in a temporary file.
+//!
+//! ```text
+//! extent = (u64 index in the pass | the record without its value)*
+//! ```
+//!
+//! Each partition fits a `KeyMap`, so the log is read a fixed number of times.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+
+use bytes::{Buf, BufMut, BytesMut};
+use common::Offset;
+use common::record::{Op, RecordRef, borrowed_records, encode_fields};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::row;
+
+/// A partition is planned with this part of the memory, so that a larger one fits too.
+const MEMORY_DIVISOR: usize = 8;
+const PARTITIONS_MAX: usize = 4096;
+const EXTENT_BYTES: usize = 16 << 10;
+
+/// Where a compaction may put a file.
+#[derive(Clone, Debug)]
+pub struct TemporaryDirectory {
+    /// The directory.
+    pub path: PathBuf,
+    /// The space that must stay free there.
+    pub reserve_bytes: u64,
+    /// Measures the free space.
+    pub free_bytes: fn(&File) -> io::Result<u64>,
+}
+
+pub(super) struct Partitions {
+    /// It has no name, so a crash leaves nothing.
+    file: File,
+    /// For each partition, its extents and the entries of the next one.
+    parts: Vec<(Vec<Extent>, BytesMut)>,
+    next_index: u64,
+}
+
+pub(super) struct Extent {
+    start: u64,
+    bytes: usize,
+    checksum: u32,
+}
+
+impl Partitions {
+    /// For keys that would take `bytes` in one map, which is more than in the file.
+    pub(super) fn create(
+        directory: &TemporaryDirectory,
+        bytes: usize,
+        bytes_max: usize,
+    ) -> io::Result<Self> {
+        let count =
+            (bytes / bytes_max.max(1) + 1).saturating_mul(MEMORY_DIVISOR).min(PARTITIONS_MAX);
+        let parts = (0..count).map(|_| Default::default()).collect();
+        let file = tempfile::tempfile_in(&directory.path)?;
+        if (directory.free_bytes)(&file)?.saturating_sub(directory.reserve_bytes) < bytes as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(Self { file, parts, next_index: 0 })
+    }
+
+    /// Takes the next record of a pass. A row that moves concerns the partitions of both keys.
+    pub(super) fn push(&mut self, record: &RecordRef<'_>) -> io::Result<()> {
+        let index = self.next_index;
+        self.next_index += 1;
+        if record.op == Op::Append {
+            return Ok(());
+        }
+        let header = |name: &str| record.headers().find(|found| found.0 == name.as_bytes());
+        let partial = header(row::PARTIAL.0)
+            .filter(|(_, value)| record.op == Op::Put && *value == row::PARTIAL.1.as_bytes());
+        let old_key = partial.and(header(row::OLD_KEY));
+        let headers = Vec::from_iter(partial.into_iter().chain(old_key));
+        for key in old_key.map(|(_, key)| key).into_iter().chain([record.key]) {
+            let part = xxh3_64(key) as usize % self.parts.len();
+            let entries = &mut self.parts[part].1;
+            entries.put_u64_le(index);
+            encode_fields(entries, record.op, None, (record.key, &[]), &headers);
+            if entries.len() >= EXTENT_BYTES {
+                self.flush(part)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the extents of one partition, after the pass.
+    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<Extent>>> {
+        let Some(last) = self.parts.len().checked_sub(1) else { return Ok(None) };
+        self.flush(last)?;
+        Ok(self.parts.pop().map(|(extents, _)| extents))
+    }
+
+    /// Visits an extent's records, with their indexes as offsets.
+    pub(super) fn read(
+        &mut self,
+        extent: &Extent,
+        mut visit: impl FnMut(Offset, &RecordRef<'_>),
+    ) -> io::Result<()> {
+        let mut entries = vec![0; extent.bytes];
+        self.file.seek(SeekFrom::Start(extent.start))?;
+        self.file.read_exact(&mut entries)?;
+        if crc32c::crc32c(&entries) != extent.checksum {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut rest = &entries[..];
+        while let Ok(index) = rest.try_get_u64_le() {
+            let record =
+                borrowed_records(rest).flatten().next().ok_or(io::ErrorKind::InvalidData)?;
+            visit(Offset(index), &record);
+            rest = &rest[record.encoded.len()..];
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, part: usize) -> io::Result<()> {
+        let (extents, entries) = &mut self.parts[part];
+        let start = self.file.seek(SeekFrom::End(0))?;
+        self.file.write_all(entries)?;
+        extents.push(Extent { start, bytes: entries.len(), checksum: crc32c::crc32c(entries) });
+        entries.clear();
+        Ok(())
+    }
+}
