@@ -20,6 +20,9 @@ from interop.harness import (
     wait_until,
 )
 
+# Without these lines, one proxy and one resolver run beside the leader.
+TWO_PROXIES = "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
+
 
 class Millrace:
     """Serving nodes, numbered from 1. Kafka clients connect to `bootstrap`; ports survive restarts."""
@@ -39,6 +42,7 @@ class Millrace:
         replication: int = 2,
         gateway: bool = True,
         api: bool = False,
+        roles: str = TWO_PROXIES,
     ) -> None:
         self.gateway = gateway
         self.binary = binary(profile)
@@ -62,7 +66,7 @@ class Millrace:
             for name, password in users.items():
                 run(self.binary, "kafka", "user", "add", name, "--file", file, stdin=f"{password}\n")
         if nodes > 1:
-            shared += ["--cluster", self._write_configuration(replication)]
+            shared += ["--cluster", self._write_configuration(replication, roles)]
 
         self.servers: dict[int, Server] = {}
         for node, port in self.ports.items():
@@ -120,12 +124,11 @@ class Millrace:
         if self.api:
             server.wait_until("API", lambda: listens(int(self.api[node].rpartition(":")[2])))
 
-    def _write_configuration(self, replication: int) -> Path:
+    def _write_configuration(self, replication: int, roles: str) -> Path:
         nodes = list(self.native)
         text = (
             f'cluster = "interop"\nregister = "{self.register}"\nca = "ca.pem"\n'
-            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {replication}\n"
-            "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
+            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {replication}\n{roles}"
         )
         for node, address in self.native.items():
             text += f'[[nodes]]\nid = {node}\naddress = "{address}"\n'

@@ -102,7 +102,7 @@ def ignored_tests(pattern: str, size_option: str = "", **env: str) -> Measure:
 S3_ENV = {"AWS_ACCESS_KEY_ID": "millrace", "AWS_SECRET_ACCESS_KEY": "backup-secret", "NO_PROXY": "*"}
 CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLICT_WORKLOADS]
 BENCHMARKS = {
-    "compare": Benchmark(25, "cargo java venv postgres", module("compare"), tables.compare),
+    "compare": Benchmark(25, "cargo java venv postgres etcd", module("compare"), tables.compare),
     "replicated": Benchmark(3, "", module("replicated"), tables.replicated),
     "pauses": Benchmark(
         2, "cargo root postgres", ignored_tests("faults::pauses::after_kills"), tables.pauses

@@ -1,4 +1,4 @@
-"""Millrace beside Redis, PostgreSQL and Kafka, at equal durability and connections.
+"""Millrace beside Redis, PostgreSQL, etcd and Kafka, at equal durability and connections.
 
 Every system fsyncs before it acknowledges, and one generator drives them all on loopback. Within a round
 the systems take turns, and the order rotates from round to round.
@@ -67,7 +67,7 @@ def run_round(servers: Servers, results: Sequence[Series], index: int) -> dict[s
                 try:
                     with servers.target(series.system, series.transport) as target:
                         versions[series.system] = target.version
-                        runs[key] = target.measure(load, options.seconds, *shared)
+                        runs[key] = target.measure(load, options.seconds * workload.length, *shared)
                 except Failure as error:
                     runs[key] = {"error": str(error)}
             record(series, runs[key])

@@ -3,6 +3,7 @@
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from interop.benchmarks.runs import Figures, json_lines, scratch, turns
@@ -11,9 +12,12 @@ from interop.millrace import binary
 
 IDLE_SECONDS = 0.5
 IDLE_CORES = 0.3
+REPORTED = ("versions", "flushes", "bytes_written")
 LOADS = {
     "a lone transaction": "txn --clients 1",
     "transactions, 64 callers": "txn --clients 64 --connections 16",
+    "with values, in 16 clients": "txn --clients 64 --connections 16 --read-values --keys 5000 --size 100",
+    "100 rows into a stream, 32 callers": "batch --clients 32 --records 100 --size 100",
     "100 rows into a table, 32 callers": "batch --clients 32 --records 100 --size 100 --table-keys 200000",
 }
 
@@ -29,7 +33,7 @@ def measure(context: Context) -> Iterator[Figures]:
 
 
 def measure_cluster(context: Context, path: Path) -> Iterator[Figures]:
-    """The load always comes from this build."""
+    """A build runs its own client, except for a table's batches, which 0.3.0's benchmark lacks."""
     directory = context.directory / "cluster"
     start = ("cluster", "start-local", "--nodes=3", "--replication=3", f"--dir={directory}", "-o", "json")
     cluster = Server(context, context.directory / "cluster.log", path, *start)
@@ -41,15 +45,27 @@ def measure_cluster(context: Context, path: Path) -> Iterator[Figures]:
         seconds = 1 if context.short else 12 if "table" in words else 4
         timing = ("--warm-up-seconds=0", f"--seconds={seconds}", f"--dir={directory}", "-o", "json")
         before = cpu_seconds_once_idle(nodes)
-        (result,) = json_lines(run(binary("release"), "bench", *words.split(), *timing))
-        costs = result["costs"]
+        counted = counts(nodes)
+        client = binary("release") if "table" in words else path
+        (result,) = json_lines(run(client, "bench", *words.split(), *timing))
+        costs = result["costs"] | {name: count - counted[name] for name, count in counts(nodes).items()}
         yield {
             "load": load,
             "per_s": result.get("commits_per_s") or result["acks_per_s"],
             "p50_us": result["p50_us"],
             "node_cpu_us": 1e6 * (cpu_seconds_once_idle(nodes) - before) / costs["commits"],
-            **{key: costs[key] / costs["commits"] for key in ("versions", "flushes")},
+            **{key: costs[key] / costs["commits"] for key in (*REPORTED, *counted)},
         }
+
+
+def counts(pids: list[int]) -> dict[str, int]:
+    """The traffic is that of the whole loopback device."""
+    traffic = Path("/proc/net/dev").read_text().partition(" lo:")[2].split()
+    wakeups = 0
+    for status in (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/status")):
+        with suppress(OSError):
+            wakeups += int(status.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+    return {"network_bytes": int(traffic[0]), "packets": int(traffic[1]), "wakeups": wakeups}
 
 
 def child_pids(pid: int) -> list[int]:

@@ -209,14 +209,16 @@ def streams(results: list[Figures], unit: str = "streams") -> Rows:
 
 
 def replicated(results: list[Figures]) -> Rows:
-    yield "load | build | commits a second | ratio | p50 µs | versions | flushes | node CPU µs"
+    counts = "versions | flushes | packets | wake-ups | disk bytes | network bytes"
+    keys = "per_s p50_us versions flushes packets wakeups bytes_written network_bytes node_cpu_us"
+    yield f"load | build | commits a second | ratio | p50 µs | {counts} | node CPU µs"
     for load in dict.fromkeys(run["load"] for run in results):
         of_load = [run for run in results if run["load"] == load]
         builds = sorted({run["build"] for run in of_load})
         runs = {build: [run for run in of_load if run["build"] == build] for build in builds}
         for build, own in runs.items():
             ratio = median(a["per_s"] / b["per_s"] for a, b in zip(own, runs[builds[0]], strict=True))
-            rate, *costs = map(number, medians(own, "per_s p50_us versions flushes node_cpu_us"))
+            rate, *costs = map(number, medians(own, keys))
             yield " | ".join([load, build, rate, f"{ratio:.2f}", *costs])
 
 

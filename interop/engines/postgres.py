@@ -40,21 +40,47 @@ class Postgres:
             *("--auth=scram-sha-256", "--username", USER, "--pwfile", self.password_file, data),
             cwd=directory,
         )
-        self.server = Server(
-            context,
-            context.directory / "postgres.log",
-            *as_owner,
-            *(self.programs / "postgres", "-D", data, "-h", HOST, "-p", self.port, "-k", ""),
-            *(f"--{setting}" for setting in settings),
-        )
-        # SIGKILL would leak its shared memory.
-        context.callback(self.server.kill, signal.SIGQUIT)
-        self.server.wait_until("ready", lambda: "ready to accept connections" in self.server.output())
+        self.context = context
+        self.directory = directory
+        self.settings = settings
+        self.as_owner = as_owner
+        self.server = self._start("postgres", data, self.port)
+
+    def start_synchronous_standbys(self, count: int) -> list[Server]:
+        """From now on, a commit waits until all of them have flushed it."""
+        standbys = []
+        for name in (f"standby_{number}" for number in range(count)):
+            run(
+                *self.as_owner,
+                *(self.programs / "pg_basebackup", "--dbname", self.url, "--pgdata", name),
+                *("--write-recovery-conf", "--checkpoint=fast", "--create-slot", "--slot", name),
+                cwd=self.directory,
+                env={"PGPASSWORD": self.password},
+            )
+            standbys.append(self._start(name, self.directory / name, free_port()))
+        self.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{count} (*)'")
+        self.sql("SELECT pg_reload_conf()")
+        query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
+        self.server.wait_until("synchronous standbys", lambda: int(self.sql(query)) == count)
+        return standbys
 
     def sql(self, statements: str) -> str:
         """Runs the statements in one transaction, and returns the rows."""
         psql = (self.programs / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align")
         return run(*psql, "--command", statements, self.url, env={"PGPASSWORD": self.password})
+
+    def _start(self, name: str, data: Path, port: int) -> Server:
+        server = Server(
+            self.context,
+            self.context.directory / f"{name}.log",
+            *self.as_owner,
+            *(self.programs / "postgres", "-D", data, "-h", HOST, "-p", port, "-k", ""),
+            *(f"--{setting}" for setting in self.settings),
+        )
+        # SIGKILL would leak its shared memory.
+        self.context.callback(server.kill, signal.SIGQUIT)
+        server.wait_until("ready", lambda: "ready to accept" in server.output())
+        return server
 
 
 def find_programs() -> Path:

@@ -12,7 +12,7 @@ from interop.millrace import build
 
 @cache
 def program() -> Path:
-    return build("interop-load", "release", "--features=kafka")
+    return build("interop-load", "release", "--features=kafka,etcd")
 
 
 def generate(

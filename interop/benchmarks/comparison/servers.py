@@ -12,6 +12,7 @@ from interop.benchmarks.comparison.generator import generate, program, with_sche
 from interop.benchmarks.comparison.workloads import Load
 from interop.benchmarks.runs import Figures, scratch
 from interop.certificates import Authority
+from interop.engines.etcd import Etcd
 from interop.engines.postgres import Postgres
 from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
 from interop.install import kafka_jars, redis_server
@@ -52,15 +53,15 @@ class Target(NamedTuple):
 class Servers:
     """The systems at one replication factor.
 
-    Millrace, the floor and Redis start empty for each run, so that their memory is that run's. PostgreSQL
-    and Kafka keep running, because they are faster with recycled WAL files and compiled code.
+    PostgreSQL and Kafka keep running, because they are faster with recycled WAL files and compiled code. The
+    others start empty for each run, so that their memory is that run's.
     """
 
     def __init__(self, context: Context, replicas: int, systems: set[str]) -> None:
         self.context, self.replicas = context, replicas
         self.running: dict[str, Target] = {}
         if systems & {"postgres", "postgres-tls"}:
-            self.running["postgres-tls"] = start_postgres(context)
+            self.running["postgres-tls"] = start_postgres(context, replicas)
             self.running["postgres"] = self.running["postgres-tls"]._replace(options=())
         if "kafka" in systems:
             self.running["kafka"] = start_kafka(context, replicas)
@@ -72,6 +73,9 @@ class Servers:
                 yield start_millrace(context, self.replicas, transport)
             elif system == "floor":
                 yield start_floor(context)
+            elif system == "etcd":
+                etcd = Etcd(context, self.replicas)
+                yield Target("etcd", etcd.version, ",".join(etcd.addresses), etcd.servers)
             else:
                 yield self.running.get(system) or start_redis(context, uses_tls=system == "redis-tls")
 
@@ -79,7 +83,13 @@ class Servers:
 def start_millrace(context: Context, replicas: int, transport: str) -> Target:
     options = shlex.split(context.options.serve_arguments)
     nodes = Millrace(
-        context, replicas, options=options, profile="release", replication=replicas, gateway=False
+        context,
+        replicas,
+        options=options,
+        profile="release",
+        replication=replicas,
+        gateway=False,
+        roles="",
     )
     if replicas > 1:
         nodes.wait_until_replicated()
@@ -118,7 +128,7 @@ def start_redis(context: Context, uses_tls: bool) -> Target:
     return Target("redis", version, f"{HOST}:{port}", [server], options)
 
 
-def start_postgres(context: Context) -> Target:
+def start_postgres(context: Context, replicas: int) -> Target:
     authority = Authority(context.subdirectory("postgres"))
     postgres = Postgres(context, POSTGRES_SETTINGS, authority.issue("postgres"))
     data = Path(postgres.sql("SHOW data_directory").strip())
@@ -129,7 +139,8 @@ def start_postgres(context: Context) -> Target:
     version = postgres.sql("SHOW server_version").split()[0]
     options: Sequence[Argument] = ("--tls-ca", authority.certificate)
     env = {"PGPASSWORD": postgres.password}
-    return Target("postgres", version, postgres.url, [postgres.server], options, env)
+    standbys = postgres.start_synchronous_standbys(replicas - 1) if replicas > 1 else []
+    return Target("postgres", version, postgres.url, [postgres.server, *standbys], options, env)
 
 
 def start_kafka(context: Context, replicas: int) -> Target:

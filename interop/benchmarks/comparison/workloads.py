@@ -10,9 +10,11 @@ SYSTEMS = {
     "postgres-tls": "PostgreSQL, TLS",
     "postgres": "PostgreSQL",
     "kafka": "Kafka",
+    "etcd": "etcd",
 }
 FASTEST = ("floor", "redis-tls", "redis")
 TRANSACTIONAL = (*FASTEST, "postgres-tls", "postgres")
+REPLICATED = ("postgres-tls", "postgres", "etcd")
 SWEEP_CONNECTIONS = (10, 100, 1000, 5000)
 
 
@@ -31,16 +33,18 @@ class Workload(NamedTuple):
     title: str
     load: Load
     peers: tuple[str, ...] = (*TRANSACTIONAL, "kafka")
-    # Only where the peers' callers cannot share connections.
-    millrace_connections: int | None = None
+    # For Millrace and etcd, where the other systems' callers cannot share connections.
+    shared_connections: int | None = None
+    # Times --seconds, for a load that must span compactions.
+    length: int = 1
 
     @property
     def group(self) -> str:
         return self.name.partition("-")[0]
 
     def load_for(self, system: str) -> Load:
-        if system == "millrace" and self.millrace_connections:
-            return self.load._replace(connections=self.millrace_connections)
+        if system in ("millrace", "etcd") and self.shared_connections:
+            return self.load._replace(connections=self.shared_connections)
         return self.load
 
 
@@ -60,6 +64,20 @@ WORKLOADS = (
         "3 replicas, 16 connections with 16 in flight",
         Load("append", 256, 16, replicas=3),
         ("kafka",),
+    ),
+    Workload(
+        "replicated-txn",
+        "3 replicas, transactions, 64 connections (Millrace and etcd: 4)",
+        TRANSACTIONS._replace(replicas=3),
+        REPLICATED,
+        4,
+    ),
+    Workload(
+        "replicated-dml",
+        "3 replicas, rows into a table in batches of 100, 16 connections",
+        Load("insert", 16, 16, batch=100, replicas=3),
+        REPLICATED,
+        length=5,
     ),
     *(
         Workload(

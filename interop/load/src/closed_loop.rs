@@ -58,7 +58,7 @@ pub(crate) async fn run<S: Store>(options: &Options) -> Result<Value> {
     ensure!(!tally.us.is_empty(), "nothing committed in {seconds:.1} s");
 
     let commits = tally.us.len() as f64;
-    let records = if options.work == Work::Append { options.batch } else { 1 };
+    let records = if options.work == Work::Transact { 1 } else { options.batch };
     let mut figures = usage.figures(&tally.us, records, seconds);
     figures["aborted_share"] = json!(tally.aborted as f64 / (tally.aborted as f64 + commits));
     figures["connected_mib"] = json!(connected_mib);
@@ -117,6 +117,9 @@ async fn measure<S: Store>(run: &Run<S>, options: &Options) -> Result<(f64, Usag
     run.tally().phase = Phase::Measured;
     sleep(Duration::try_from_secs_f64(options.seconds)?).await;
     run.tally().phase = Phase::Drain;
+    if options.work == Work::Insert {
+        run.store.catch_up().await?;
+    }
     Ok((started.elapsed().as_secs_f64(), Usage::read(&options.pids)?.since(&before)))
 }
 
@@ -133,6 +136,9 @@ async fn call<S: Store>(
         let started = Instant::now();
         let outcome = if work == Work::Transact {
             run.store.transact(connection, two_keys(keys, &mut prng), &mut prng).await?
+        } else if work == Work::Insert {
+            let rows = (0..batch).map(|_| (prng.next().cast_signed(), value::random(&mut prng)));
+            run.store.insert(connection, rows.collect()).await?
         } else {
             let values = (0..batch).map(|_| value::random(&mut prng)).collect();
             run.store.append(connection, values).await?

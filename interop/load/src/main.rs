@@ -1,4 +1,4 @@
-//! One load generator for Millrace, Redis, PostgreSQL, Apache Kafka and the [floor].
+//! One load generator for Millrace, Redis, PostgreSQL, etcd, Apache Kafka and the [floor].
 //!
 //! Every system gets the same runtime, callers, values and accounting. Each run creates a log or table of
 //! its own, and prints its figures as one line of JSON.
@@ -6,6 +6,8 @@
 #![expect(clippy::print_stdout, reason = "the figures are the program's output")]
 
 mod closed_loop;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod floor;
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -51,6 +53,8 @@ async fn run(options: &Options) -> Result<serde_json::Value> {
         (System::Millrace, _) => closed_loop::run::<millrace::Millrace>(options).await,
         (System::Redis, _) => closed_loop::run::<redis::Redis>(options).await,
         (System::Postgres, _) => closed_loop::run::<postgres::Postgres>(options).await,
+        #[cfg(feature = "etcd")]
+        (System::Etcd, _) => closed_loop::run::<etcd::Etcd>(options).await,
         #[cfg(feature = "kafka")]
         (System::Kafka, _) => closed_loop::run::<kafka::Kafka>(options).await,
     }
@@ -69,7 +73,7 @@ struct Options {
     /// Connections that the callers share (default: one each)
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     connections: Option<u32>,
-    /// Records per append
+    /// Records per append, or rows per insert
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     batch: u32,
     /// Keys that transactions choose from
@@ -118,6 +122,8 @@ enum System {
     Floor,
     Redis,
     Postgres,
+    #[cfg(feature = "etcd")]
+    Etcd,
     #[cfg(feature = "kafka")]
     Kafka,
 }
@@ -126,6 +132,8 @@ enum System {
 enum Work {
     /// Appends --batch records to one log
     Append,
+    /// Inserts --batch rows with random keys into one table
+    Insert,
     /// Reads two values and overwrites both
     Transact,
     /// Appends 1,000 records a second for a waiting consumer

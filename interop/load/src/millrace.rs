@@ -3,6 +3,8 @@
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use client::{Client, ConnectOptions, Error, LiveView, ReadTransaction, Transaction};
+use common::catalog::Kind;
+use common::message::{ReadRows, RowQuery};
 use common::{Prng, StreamId, Version};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
@@ -26,7 +28,8 @@ impl Store for Millrace {
     async fn create(options: &Options) -> Result<Self> {
         let (address, connect_options) = (options.address.clone(), connect_options(options)?);
         let first = Client::connect(address.split(','), connect_options.clone()).await?;
-        let stream = first.create_stream(&unique_name()?).await?;
+        let kind = if options.work == Work::Insert { Kind::Table } else { Kind::Plain };
+        let stream = first.handle().create_of_kind(unique_name()?, kind).await?;
         let mut view = None;
         if options.work == Work::Transact {
             for rows in value::initial(options.keys) {
@@ -40,7 +43,12 @@ impl Store for Millrace {
             live.reach(first.read_version().await?).await?;
             view = Some(Mutex::new(live));
         }
-        Ok(Self { address, connect_options, first, stream, view })
+        let store = Self { address, connect_options, first, stream, view };
+        if kind == Kind::Table {
+            // A node then follows the table from its start.
+            store.catch_up().await?;
+        }
+        Ok(store)
     }
 
     async fn connect(&self, index: u32) -> Result<Client> {
@@ -58,6 +66,14 @@ impl Store for Millrace {
         outcome(client.commit(transaction).await)
     }
 
+    async fn insert(&self, client: &Client, rows: Vec<(i64, Bytes)>) -> Result<Outcome> {
+        let mut transaction = Transaction::new();
+        for (key, value) in rows {
+            transaction.put(self.stream, key.to_be_bytes().to_vec(), value);
+        }
+        outcome(client.commit(transaction).await)
+    }
+
     async fn transact(&self, client: &Client, keys: [u32; 2], prng: &mut Prng) -> Result<Outcome> {
         let version = client.read_version().await?;
         let mut live = self.view.as_ref().context("no view")?.lock().await;
@@ -71,6 +87,17 @@ impl Store for Millrace {
         }
         drop(live);
         outcome(client.commit(transaction.finish()).await)
+    }
+
+    async fn catch_up(&self) -> Result<()> {
+        loop {
+            let read =
+                ReadRows::new(self.stream, self.first.read_version().await?, RowQuery::key(b""));
+            match self.first.handle().read_rows(read).await {
+                Err(error) if error.is_retryable() => {}
+                result => return Ok(result.map(drop)?),
+            }
+        }
     }
 
     async fn count_records(&self) -> Result<u64> {
@@ -108,10 +135,11 @@ pub(crate) fn connect_options(options: &Options) -> Result<ConnectOptions> {
     Ok(ConnectOptions::new(options.tls_ca.as_ref().context("--tls-ca is missing")?))
 }
 
+/// Includes those that compaction has trimmed from a table.
 pub(crate) async fn count_records(client: &Client, stream: StreamId) -> Result<u64> {
     let states = client.describe_at([stream], client.read_version().await?).await?;
     let state = states.first().context("the stream is not described")?;
-    Ok(state.next_offset.0 - state.first_offset.0)
+    Ok(state.next_offset.0)
 }
 
 fn outcome<T>(result: Result<T, Error>) -> Result<Outcome> {

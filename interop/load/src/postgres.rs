@@ -26,6 +26,7 @@ pub(crate) struct Session {
     client: Client,
     insert_one: Statement,
     insert_many: Statement,
+    insert_rows: Statement,
     select: Statement,
     update: Statement,
 }
@@ -56,8 +57,7 @@ impl Store for Postgres {
                 options.connections(),
                 options.callers
             );
-            let insert =
-                format!("INSERT INTO {table} SELECT * FROM unnest($1::int8[], $2::bytea[])");
+            let insert = insert_rows(&table);
             for rows in value::initial(options.keys) {
                 let (keys, values): (Vec<i64>, Vec<&[u8]>) =
                     rows.iter().map(|(key, value)| (i64::from(*key), &value[..])).unzip();
@@ -72,13 +72,14 @@ impl Store for Postgres {
         let (client, table) = (open(&self.config, self.tls.clone()).await?, &self.table);
         let prepare = async |sql: String| client.prepare(&sql).await;
         let new_value = "CASE k WHEN $1::int8 THEN $3::bytea ELSE $4::bytea END";
-        let (insert_one, insert_many, select, update) = tokio::try_join!(
+        let (insert_one, insert_many, insert_rows, select, update) = tokio::try_join!(
             prepare(format!("INSERT INTO {table} (v) VALUES ($1)")),
             prepare(format!("INSERT INTO {table} (v) SELECT unnest($1::bytea[])")),
+            prepare(insert_rows(table)),
             prepare(format!("SELECT v FROM {table} WHERE k IN ($1, $2) ORDER BY k")),
             prepare(format!("UPDATE {table} SET v = {new_value} WHERE k IN ($1, $2)")),
         )?;
-        Ok(Session { client, insert_one, insert_many, select, update })
+        Ok(Session { client, insert_one, insert_many, insert_rows, select, update })
     }
 
     async fn append(&self, session: &Session, values: Vec<Bytes>) -> Result<Outcome> {
@@ -87,6 +88,13 @@ impl Store for Postgres {
             [value] => session.client.execute(&session.insert_one, &[value]).await?,
             _ => session.client.execute(&session.insert_many, &[&values]).await?,
         };
+        Ok(Outcome::Committed)
+    }
+
+    async fn insert(&self, session: &Session, rows: Vec<(i64, Bytes)>) -> Result<Outcome> {
+        let (keys, values): (Vec<i64>, Vec<&[u8]>) =
+            rows.iter().map(|(key, value)| (*key, &value[..])).unzip();
+        session.client.execute(&session.insert_rows, &[&keys, &values]).await?;
         Ok(Outcome::Committed)
     }
 
@@ -140,6 +148,10 @@ impl Postgres {
         let query = format!("SELECT {expression} FROM {}", self.table);
         Ok(self.admin.query_one(&query, &[]).await?.try_get::<_, i64>(0)?.try_into()?)
     }
+}
+
+fn insert_rows(table: &str) -> String {
+    format!("INSERT INTO {table} SELECT * FROM unnest($1::int8[], $2::bytea[])")
 }
 
 async fn open(config: &Config, tls: Option<MakeRustlsConnect>) -> Result<Client> {

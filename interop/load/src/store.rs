@@ -12,7 +12,7 @@ use crate::Options;
 pub(crate) trait Store: Sized + Send + Sync + 'static {
     type Connection: Send + Sync + 'static;
 
-    /// Creates an empty log for appends, or a table of `value::initial` rows for transactions.
+    /// Creates an empty log or table, or one of `value::initial` rows for transactions.
     async fn create(options: &Options) -> Result<Self>;
 
     /// Opens the connection with this index, counted from 0.
@@ -25,6 +25,15 @@ pub(crate) trait Store: Sized + Send + Sync + 'static {
         values: Vec<Bytes>,
     ) -> impl Future<Output = Result<Outcome>> + Send;
 
+    /// Adds rows to the table in one transaction.
+    fn insert(
+        &self,
+        _connection: &Self::Connection,
+        _rows: Vec<(i64, Bytes)>,
+    ) -> impl Future<Output = Result<Outcome>> + Send {
+        async { anyhow::bail!("insert is only for millrace, postgres and etcd") }
+    }
+
     /// Serializably replaces the values of two distinct, ascending keys with their `value::successor`.
     fn transact(
         &self,
@@ -33,7 +42,12 @@ pub(crate) trait Store: Sized + Send + Sync + 'static {
         prng: &mut Prng,
     ) -> impl Future<Output = Result<Outcome>> + Send;
 
-    /// The log's length, according to the server.
+    /// Waits until the inserted rows can be read, where a commit does not.
+    async fn catch_up(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The number of appended records or inserted rows, according to the server.
     async fn count_records(&self) -> Result<u64>;
 
     /// The sum of `value::updates` over the table, according to the server.
