@@ -176,7 +176,10 @@ fn another_node_leads_when_the_leader_is_killed_and_nothing_is_lost_or_doubled()
 fn the_proxy_and_the_resolver_of_a_file_without_them_follow_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     let roles = Roles { proxies: Vec::new(), replication: 3, ..Roles::all(3) };
-    let mut cluster = Cluster::serving(directory.path(), roles);
+    let mut cluster = Cluster::new(directory.path(), roles);
+    // A recovery that stalls for ten times as long tries the roles on another node.
+    (1..=3).for_each(|id| cluster.start_with_more(id, &["--knob", "finding_ms=2000"]));
+    (1..=3).for_each(|id| cluster.wait_until_serving(id));
     run(async {
         let client = cluster.client(&[1, 2, 3]).await;
         let stream = client.create_stream("s").await.unwrap();
