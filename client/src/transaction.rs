@@ -100,6 +100,8 @@ struct Records {
     /// The buffers from [`Transaction::append_encoded`], each preceded by the records encoded before it.
     pieces: Vec<Bytes>,
     tail: BytesMut,
+    /// Concatenated.
+    kafka_batches: Vec<u8>,
 }
 
 impl Transaction {
@@ -264,6 +266,12 @@ impl Transaction {
         self.sections.lowest.is_none() && self.writes.bounds.is_empty() && self.error.is_none()
     }
 
+    /// Offers the compressed batch that the stream's last records were translated from, for storage.
+    #[doc(hidden)]
+    pub fn offer_kafka_batch(&mut self, stream: StreamId, batch: &[u8]) {
+        self.sections.of(stream).kafka_batches.extend_from_slice(batch);
+    }
+
     fn fail(&mut self, code: Code, detail: &str) -> &mut Self {
         self.error.get_or_insert_with(|| Refusal::new(code, detail));
         self
@@ -294,6 +302,7 @@ impl Transaction {
         };
         // The records were encoded or counted here, so only their size is left to check; ranges first.
         transaction::validate(&request, knobs)?;
+        let mut kafka_batches = Vec::new();
         for (stream, records) in self.sections.lowest.into_iter().chain(self.sections.others) {
             if !stream.takes_records() {
                 return Err(Error::new(
@@ -306,6 +315,9 @@ impl Transaction {
             request.payload.push(records.tail.freeze());
             let bytes = u32::try_from(request.payload.len() - before).unwrap_or(u32::MAX);
             request.sections.push(SectionEntry { stream, record_count: records.count, bytes });
+            if (1..bytes as usize).contains(&records.kafka_batches.len()) {
+                kafka_batches.push((stream, Bytes::from(records.kafka_batches)));
+            }
         }
         let bytes = transaction::request_bytes(&request);
         if bytes > knobs.transaction_bytes_max {
@@ -315,7 +327,12 @@ impl Transaction {
             );
             return Err(Error::new(Code::TransactionTooLarge, detail));
         }
-        Ok(Sealed { request, id: self.id, repeat: self.repeat, pinned, bytes })
+        // The request must fit a frame.
+        let offered_bytes: usize = kafka_batches.iter().map(|(_, of)| of.len()).sum();
+        if bytes + offered_bytes as u64 > knobs.transaction_bytes_max {
+            kafka_batches.clear();
+        }
+        Ok(Sealed { request, kafka_batches, id: self.id, repeat: self.repeat, pinned, bytes })
     }
 }
 
@@ -323,6 +340,7 @@ impl Transaction {
 #[derive(Clone, Debug)]
 pub(crate) struct Sealed {
     pub(crate) request: CommitRequest,
+    pub(crate) kafka_batches: Vec<(StreamId, Bytes)>,
     pub(crate) id: IdChoice,
     pub(crate) repeat: Option<Repeat>,
     /// Whether the session must keep the read version: the transaction has reads or writes a system stream.

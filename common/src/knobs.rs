@@ -131,6 +131,9 @@ knobs! {
     ["Proxy"]
     /// Minimum block size for LZ4 compression, which is kept only if it saves space; 0 disables it.
     packed_block_bytes_min = 0, 0 => 400;
+    /// Minimum uncompressed size of a block that keeps the batches of Kafka producers, instead of being
+    /// compressed again; 0 keeps none.
+    kafka_block_bytes_min = 1024, 0 => 100;
     /// Size at which a batch closes.
     batch_bytes_max = 1 << 20, 1 << 10 => 64 << 10;
     /// Maximum batches in the commit pipeline; the next batch fills meanwhile.

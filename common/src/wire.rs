@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 12;
+pub const PROTOCOL: u16 = 13;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 11;
+pub const CLIENT_PROTOCOL: u16 = 13;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -47,6 +47,9 @@ pub const CATALOG_PROTOCOL: u16 = 10;
 /// pages.
 #[doc(hidden)]
 pub const PREFIX_PROTOCOL: u16 = 11;
+/// The first version whose peers can read blocks of Kafka's batches.
+#[doc(hidden)]
+pub const KAFKA_BATCH_PROTOCOL: u16 = 13;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -59,27 +62,6 @@ const CHECKED_FROM: usize = 8;
 const PAYLOAD_HAS_CHECKSUMS: u16 = 1;
 /// An initial capacity that fits most headers with their bodies.
 const HEAD_BYTES_USUAL: usize = 256;
-
-/// Message types from this number on belong to protocol 2.
-const PROTOCOL_2_FIRST_NUMBER: u16 = 100;
-/// Message types from this number on belong to protocol 3.
-const PROTOCOL_3_FIRST_NUMBER: u16 = 110;
-/// Message types from this number on belong to protocol 4.
-const PROTOCOL_4_FIRST_NUMBER: u16 = 120;
-/// Message types from this number on belong to protocol 6.
-const PROTOCOL_6_FIRST_NUMBER: u16 = 130;
-/// Message types from this number on belong to protocol 7.
-const PROTOCOL_7_FIRST_NUMBER: u16 = 140;
-/// Message types from this number on belong to protocol 8.
-const PROTOCOL_8_FIRST_NUMBER: u16 = 150;
-/// Message types from this number on belong to protocol 9.
-const PROTOCOL_9_FIRST_NUMBER: u16 = 160;
-/// Message types from this number on belong to protocol 10.
-const PROTOCOL_10_FIRST_NUMBER: u16 = 170;
-/// Message types from this number on belong to protocol 11.
-const PROTOCOL_11_FIRST_NUMBER: u16 = 180;
-/// Message types from this number on belong to protocol 12.
-const PROTOCOL_12_FIRST_NUMBER: u16 = 190;
 
 /// The highest protocol version shared with a peer that announces `peer_min..=peer_max`, if there is one.
 #[must_use]
@@ -107,18 +89,20 @@ impl Message {
     }
 }
 
+/// Each protocol numbers its message types from a higher start.
 const fn protocol_of(number: u16) -> u16 {
     match number {
-        PROTOCOL_12_FIRST_NUMBER.. => 12,
-        PROTOCOL_11_FIRST_NUMBER.. => 11,
-        PROTOCOL_10_FIRST_NUMBER.. => 10,
-        PROTOCOL_9_FIRST_NUMBER.. => 9,
-        PROTOCOL_8_FIRST_NUMBER.. => 8,
-        PROTOCOL_7_FIRST_NUMBER.. => 7,
-        PROTOCOL_6_FIRST_NUMBER.. => 6,
-        PROTOCOL_4_FIRST_NUMBER.. => 4,
-        PROTOCOL_3_FIRST_NUMBER.. => 3,
-        PROTOCOL_2_FIRST_NUMBER.. => 2,
+        200.. => 13,
+        190.. => 12,
+        180.. => 11,
+        170.. => 10,
+        160.. => 9,
+        150.. => 8,
+        140.. => 7,
+        130.. => 6,
+        120.. => 4,
+        110.. => 3,
+        100.. => 2,
         _ => 1,
     }
 }
@@ -404,12 +388,12 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 14), (13, 14), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 15), (14, 15), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(12), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(13), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190, 200].map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13]
         );
     }
 

@@ -304,7 +304,7 @@ impl Proxy {
         client.pending.insert(request.request, reserved);
         client.outcome_bytes += reserved;
         self.admission.outcome_bytes += reserved;
-        let refusal = self.refuse_admission(cx, from, &request, form, open).or(over_budget);
+        let refusal = self.refuse_admission(cx, from, &request, &form, open).or(over_budget);
         if self.log_servers.iter().all(|server| server.state != LogState::Full) {
             self.admission.reserve_used_bytes = 0;
         } else if refusal.is_none() {
@@ -321,7 +321,7 @@ impl Proxy {
         form: Form,
         refusal: Option<Refusal>,
     ) {
-        let bytes = if refusal.is_none() { request_bytes(&request) } else { 0 };
+        let bytes = if refusal.is_none() { request_bytes(&request) + form.bytes() } else { 0 };
         let transaction = Transaction {
             client,
             id_scope: request.id.map(|id| self.id_scope.of(id)).unwrap_or_default(),
@@ -352,7 +352,7 @@ impl Proxy {
         cx: &Cx<'_>,
         client: Endpoint,
         request: &CommitRequest,
-        form: Form,
+        form: &Form,
         open: u64,
     ) -> Option<Refusal> {
         let knobs = cx.knobs;
@@ -378,7 +378,7 @@ impl Proxy {
                 knobs.client_requests_max
             ));
         }
-        let taken = self.admission.bytes + request_bytes(request);
+        let taken = self.admission.bytes + request_bytes(request) + form.bytes();
         if taken > knobs.proxy_bytes_max {
             return overloaded(format!(
                 "open requests need {taken} bytes; proxy_bytes_max is {}",
@@ -407,7 +407,7 @@ impl Proxy {
             return Some(Refusal::new(Code::LimitExceeded, detail));
         }
         match form {
-            Form::Single => validate(request, knobs).err(),
+            Form::Single | Form::Kafka(_) => validate(request, knobs).err(),
             Form::Appends => validate_appends(request, knobs).err(),
         }
     }

@@ -10,11 +10,12 @@
 use core::borrow::Borrow;
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use common::catalog::Entry;
 use common::internal::Deletions;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
-use common::{Cx, Endpoint, IdScope, Mark, ShareMove, Time, Version, WallTime};
+use common::{Cx, Endpoint, IdScope, Mark, ShareMove, StreamId, Time, Version, WallTime};
 use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
@@ -74,18 +75,33 @@ pub(crate) struct Transaction {
 }
 
 /// What the sections of a request are.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
     /// The parts of one transaction.
     Single,
     /// A transaction each. Admission control and resolvers treat them as one.
     Appends,
+    /// As `Single`, with the batches that some were translated from, by stream.
+    Kafka(Vec<(StreamId, Bytes)>),
+}
+
+impl Form {
+    /// The memory that it takes beside the request.
+    pub(crate) fn bytes(&self) -> u64 {
+        let Self::Kafka(batches) = self else { return 0 };
+        batches.iter().map(|entry| (size_of_val(entry) + entry.1.len()) as u64).sum()
+    }
+
+    pub(crate) fn kafka_batches(&self, stream: StreamId) -> Option<Bytes> {
+        let Self::Kafka(batches) = self else { return None };
+        Some(batches[batches.binary_search_by_key(&stream, |(of, _)| *of).ok()?].1.clone())
+    }
 }
 
 impl Transaction {
     /// The positions that it takes in its version.
     pub(crate) fn position_count(&self) -> u16 {
-        match (self.form, &self.failed) {
+        match (&self.form, &self.failed) {
             (Form::Appends, None) => {
                 u16::try_from(self.request.sections.len()).expect("within batch_transactions_max")
             }

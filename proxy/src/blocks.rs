@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::Catalog;
+use common::internal::pack_kafka;
 use common::message::{CommitKind, PushBlock};
 use common::packed::{Compression, pack, pack_zstd};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
@@ -42,6 +43,8 @@ type Packer = fn(&[u8]) -> Option<Bytes>;
 #[derive(Default)]
 struct Block<'a> {
     sections: Vec<([u8; SECTION_HEADER_BYTES], &'a [u8])>,
+    /// Of the sections that came with some.
+    kafka_batches: Vec<Bytes>,
     record_count: u32,
     bytes: usize,
 }
@@ -76,6 +79,7 @@ pub(crate) fn assemble(
             value.put_u32_le(block.record_count);
             value.put_u32_le(section.record_count);
             block.add(section_index, section.record_count, records);
+            block.kafka_batches.extend(transaction.form.kafka_batches(section.stream));
             section_index += u16::from(transaction.form == Form::Appends);
         }
         assert!(rest.is_empty(), "the sections of {index} are its payload");
@@ -108,7 +112,8 @@ fn lay_out(
             Some(pack) => {
                 // In the shared buffer, the other blocks would keep these bytes in memory.
                 let raw = block.copy_to(&mut BytesMut::with_capacity(block.bytes));
-                pack(&raw).inspect(|_| cx.mark(Mark::BlockPacked)).unwrap_or(raw)
+                let packed = block.pack_as_produced(cx, &raw).or_else(|| pack(&raw));
+                packed.inspect(|_| cx.mark(Mark::BlockPacked)).unwrap_or(raw)
             }
         };
         let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");
@@ -124,6 +129,14 @@ impl<'a> Block<'a> {
         self.record_count =
             self.record_count.checked_add(record_count).expect("fewer than 2^32 records");
         self.bytes += SECTION_HEADER_BYTES + records.len();
+    }
+
+    fn pack_as_produced(&self, cx: &mut Cx<'_>, raw: &Bytes) -> Option<Bytes> {
+        let is_large = (1..=self.bytes as u64).contains(&cx.knobs.kafka_block_bytes_min);
+        if !is_large || self.kafka_batches.is_empty() {
+            return None;
+        }
+        pack_kafka(raw, &self.kafka_batches).inspect(|_| cx.mark(Mark::KafkaBatchesStored))
     }
 
     fn copy_to(&self, buffer: &mut BytesMut) -> Bytes {

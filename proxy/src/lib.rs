@@ -28,6 +28,7 @@
 //! | `audit` | Pushing: the audit record, if the knob `audit` is set |
 //! | `push` | Pushing: sending the blocks, and tracking the log servers' durable versions |
 //! | `reply` | Replying: responding to clients and releasing their requests' memory |
+//! | `announce` | telling log servers what is committed, when no push does |
 //! | `read_version` | read versions and the epoch liveness check |
 //! | `full_disk` | the transactions that a full disk admits |
 //! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
@@ -56,6 +57,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod announce;
 mod audit;
 mod batch;
 mod blocks;
@@ -95,6 +97,7 @@ pub use status::{BatchStatus, LogServerStatus, ProxyStatus};
 pub use timing::{CommitStats, Histogram, LATENCY_BOUNDS_US};
 
 use admission::AdmissionControl;
+use announce::Announcements;
 use batch::{Batch, Form, Gathering};
 use catalog::CatalogView;
 use deletions::ToldDeletions;
@@ -115,6 +118,8 @@ const BATCH: Timer = Timer(0);
 const TICK: Timer = Timer(1);
 /// Commits an empty batch if the proxy is idle.
 const HEARTBEAT: Timer = Timer(2);
+/// Sends the deferred announcements.
+const ANNOUNCE: Timer = Timer(3);
 
 /// How long a client should wait before it retries, for example after `overloaded`.
 const RETRY_AFTER_MS: u32 = 100;
@@ -151,6 +156,7 @@ pub struct Proxy {
     log_servers: Vec<LogServer>,
     /// The minimum of the log servers' durable versions.
     known_committed: Version,
+    announcements: Announcements,
     reads: ReadVersions,
     /// When a stall was last reported to the leader; zero before the first report.
     stall_told_at: Time,
@@ -194,6 +200,7 @@ impl Proxy {
                 .map(|server| LogServer::new(*server, plan.recovery_version))
                 .collect(),
             known_committed: plan.recovery_version,
+            announcements: Announcements::default(),
             reads: ReadVersions::default(),
             stall_told_at: Time::ZERO,
             degraded: degraded::Window::default(),
@@ -223,6 +230,7 @@ impl Proxy {
             Event::Message {
                 message: Message::CommitRequest(_)
                     | Message::AppendBatch(_)
+                    | Message::KafkaCommit(_)
                     | Message::ReadVersionRequest(_),
                 ..
             }
@@ -234,6 +242,7 @@ impl Proxy {
             Event::Timer(BATCH) => self.handle_burst_over(),
             Event::Timer(TICK) => self.handle_tick(cx),
             Event::Timer(HEARTBEAT) => self.handle_heartbeat(cx),
+            Event::Timer(ANNOUNCE) => self.handle_announce_timer(),
             Event::PeerDown(peer) => self.handle_peer_down(cx, peer),
             Event::Timer(_) | Event::Disk(_) | Event::Register(_) => {}
         }
@@ -241,6 +250,7 @@ impl Proxy {
             self.pump(cx);
         }
         self.close_ready(cx);
+        self.announce_ready(cx);
         self.settle_alone(cx);
         self.begin_round(cx);
     }
@@ -287,6 +297,9 @@ impl Proxy {
             Message::AppendBatch(batch) => {
                 self.handle_commit(cx, from, Box::new(batch.request), Form::Appends)
             }
+            Message::KafkaCommit(commit) => {
+                self.handle_commit(cx, from, Box::new(commit.request), Form::Kafka(commit.batches))
+            }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             _ if is_client => {}
             Message::VersionReply(reply) => self.handle_version_reply(from, reply, None),
@@ -294,7 +307,8 @@ impl Proxy {
                 self.handle_version_reply(from, full.reply, Some(full.deletions))
             }
             Message::Resolved(resolved) => self.handle_resolved(from, resolved),
-            Message::Durable(durable) => self.handle_durable(cx, from, durable),
+            Message::Durable(durable) => self.handle_durable(cx, from, durable, true),
+            Message::DurableWithoutReaders(full) => self.handle_durable(cx, from, full.0, false),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),
             Message::CommitProbeReply(reply) => self.handle_probe_reply(from, reply),
             Message::Pulled(pulled) => self.handle_pulled(cx, from, &pulled),

@@ -14,9 +14,7 @@
 //! without it. A push is resent to the log servers that have not responded.
 
 use bytes::Bytes;
-use common::message::{
-    Announce, CommitOutcome, Durable, EpochPlan, LogState, Push, PushAck, PushBlock,
-};
+use common::message::{CommitOutcome, Durable, EpochPlan, LogState, Push, PushAck, PushBlock};
 use common::{Cx, Endpoint, InjectedBug, Offset, Payload, StreamId, Time, Version, placement};
 
 use crate::Proxy;
@@ -34,6 +32,10 @@ pub(crate) struct LogServer {
     pub(crate) heard_at: Time,
     /// When `durable` last rose.
     pub(crate) risen_at: Time,
+    /// The last known committed version that it was sent.
+    pub(crate) announced: Version,
+    /// Whether the next `Announce` must not be deferred.
+    pub(crate) wants_announce: bool,
 }
 
 impl LogServer {
@@ -44,6 +46,8 @@ impl LogServer {
             state: LogState::Open,
             heard_at: Time::ZERO,
             risen_at: Time::ZERO,
+            announced: Version::ZERO,
+            wants_announce: true,
         }
     }
 }
@@ -132,6 +136,7 @@ impl Proxy {
         batch.sent_at = cx.now;
         assert!(pair.version > self.known_committed, "{} is pushed twice", pair.version);
         for server in 0..self.log_servers.len() {
+            self.log_servers[server].announced = self.known_committed;
             self.push_to(cx, place, server);
         }
     }
@@ -183,9 +188,16 @@ impl Proxy {
         })
     }
 
-    pub(crate) fn handle_durable(&mut self, cx: &mut Cx<'_>, from: Endpoint, durable: Durable) {
+    pub(crate) fn handle_durable(
+        &mut self,
+        cx: &mut Cx<'_>,
+        from: Endpoint,
+        durable: Durable,
+        has_readers: bool,
+    ) {
         let Some(server) = self.log_server_place(from) else { return };
         self.log_servers[server].state = durable.state;
+        self.log_servers[server].wants_announce = has_readers;
         self.raise_durable(cx, server, durable.durable);
         for ack in durable.acks {
             assert!(ack.version <= durable.durable, "I7: {ack:?} above {}", durable.durable);
@@ -232,14 +244,6 @@ impl Proxy {
             && pushed.servers.iter().all(|share| share.is_acknowledged)
         {
             self.degraded.note_last(cx, server, cx.now.since(before));
-        }
-    }
-
-    /// Sends the known committed version to the log servers after a burst, when no push is about to carry it.
-    pub(crate) fn announce(&self, cx: &mut Cx<'_>) {
-        for server in &self.log_servers {
-            let announce = Announce { known_committed: self.known_committed };
-            cx.send(server.endpoint, self.plan.epoch, announce);
         }
     }
 

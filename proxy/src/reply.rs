@@ -11,7 +11,6 @@ impl Proxy {
     /// Replies for the batches that are durable on all log servers, oldest first (I3). A conflict waits too,
     /// because the version that caused it must be durable before the client hears of it.
     pub(crate) fn reply_ready(&mut self, cx: &mut Cx<'_>) {
-        let mut has_replied = false;
         while self.is_oldest_durable()
             || (cx.has_bug(InjectedBug::OneLogMissing) && self.is_oldest_almost_durable())
         {
@@ -19,11 +18,6 @@ impl Proxy {
             batch.enter(Phase::Replying, cx.now);
             self.stats.count(&batch, cx.now);
             self.reply(cx, batch);
-            has_replied = true;
-        }
-        let is_burst_over = self.batches.is_empty() && self.gathering.transactions.is_empty();
-        if has_replied && is_burst_over {
-            self.announce(cx);
         }
     }
 

@@ -54,9 +54,8 @@ impl Bandwidth {
         };
         match message {
             Message::Push(push) => add(push.version.0, 0, push.payload.len()),
-            Message::CommitRequest(commit) => add(commit.request.0, 0, commit.payload.len()),
-            Message::AppendBatch(batch) => {
-                add(batch.request.request.0, 0, batch.request.payload.len())
+            _ if let Some(commit) = message.commit_request() => {
+                add(commit.request.0, 0, commit.payload.len())
             }
             Message::Pulled(pulled) => add(pulled.request.0, pulled.after.0, pulled.payload.len()),
             Message::Copied(_) | Message::CopiedPage(_) => {

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 use common::message::ClusterView;
 use common::wire::{
-    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, PREFIX_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
+    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, KAFKA_BATCH_PROTOCOL, PREFIX_PROTOCOL, PROTOCOL_MIN,
+    ROWS_PROTOCOL,
 };
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
@@ -109,6 +110,10 @@ impl Cluster {
 
     pub(super) fn takes_batches(&self, proxy: Endpoint) -> bool {
         self.links.get(&proxy.node).is_some_and(|link| link.takes_batches)
+    }
+
+    pub(super) fn takes_kafka_batches(&self, proxy: Endpoint) -> bool {
+        self.links.get(&proxy.node).is_some_and(|link| link.protocol >= KAFKA_BATCH_PROTOCOL)
     }
 
     pub(super) fn current_proxy_takes_batches(&self) -> bool {

@@ -222,6 +222,9 @@ impl Session {
             let found = self.lanes.get_mut(&lane).expect("a commit's lane is there");
             commit.request.lane = Some(found.send(key, lane));
         }
+        if !self.cluster.takes_kafka_batches(proxy) {
+            commit.kafka_batches.clear();
+        }
         let request = commit.request(number, answered_below);
         let wait = Duration::from_millis(cx.knobs.retransmit_ms);
         let sent = Sent { proxy, number, answered_below, epoch, since: cx.now, wait };

@@ -6,6 +6,8 @@ pub(crate) mod cover;
 pub(crate) mod filter;
 pub(crate) mod id_scope;
 pub(crate) mod ids;
+#[doc(hidden)]
+pub mod kafka_batch;
 pub mod packed;
 pub(crate) mod payload;
 pub(crate) mod range;

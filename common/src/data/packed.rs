@@ -3,7 +3,7 @@
 //! ```text
 //! off  size  field
 //!   0     2  marker      ffff: no section has that index, as a batch has fewer transactions
-//!   2     2  codec       1 = an LZ4 block, 2 = a zstd frame
+//!   2     2  codec       1 = an LZ4 block, 2 = zstd frames, 3 = Kafka's batches
 //!   4     4  raw bytes   of the sections
 //!   8     -  the sections, compressed
 //! ```
@@ -12,6 +12,9 @@
 //! compressed bytes. Only code that reads records decompresses them, through
 //! [`sections`](crate::record::sections).
 
+pub(crate) mod event_times;
+pub(crate) mod kafka;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::record_error::RecordError;
@@ -19,6 +22,7 @@ use super::record_error::RecordError;
 const MARKER: u16 = 0xffff;
 const LZ4: u16 = 1;
 const ZSTD: u16 = 2;
+const KAFKA: u16 = 3;
 /// The proxy compresses on the commit path. Higher levels gain little on records.
 const ZSTD_LEVEL: i32 = 1;
 /// A block fits a frame before it is compressed.
@@ -64,7 +68,8 @@ pub fn pack(body: &[u8]) -> Option<Bytes> {
 /// A block's body compressed with zstd; `None` if that is not smaller.
 #[must_use]
 pub fn pack_zstd(body: &[u8]) -> Option<Bytes> {
-    with_header(ZSTD, body, &zstd::bulk::compress(body, ZSTD_LEVEL).ok()?)
+    let frames = [event_times::encode(body), zstd::bulk::compress(body, ZSTD_LEVEL).ok()?];
+    with_header(ZSTD, body, &frames.concat())
 }
 
 /// Copies, so that a long-lived block does not keep the codec's worst-case buffer allocated.
@@ -83,7 +88,11 @@ fn with_header(codec: u16, body: &[u8], compressed: &[u8]) -> Option<Bytes> {
 /// Whether a body is compressed with zstd, which releases before 0.3.0 cannot read.
 #[must_use]
 pub fn is_zstd(body: &[u8]) -> bool {
-    is_packed(body) && body[2..].starts_with(&ZSTD.to_le_bytes())
+    codec_of(body) == Some(ZSTD)
+}
+
+fn codec_of(body: &[u8]) -> Option<u16> {
+    body.strip_prefix(&MARKER.to_le_bytes())?.try_get_u16_le().ok()
 }
 
 /// Whether a body is compressed.
@@ -110,7 +119,7 @@ pub fn raw_bytes(body: &[u8]) -> usize {
 /// Decompresses a body into its encoded sections.
 ///
 /// # Errors
-/// [`RecordError`] if the body is not valid output of [`pack`] or [`pack_zstd`].
+/// [`RecordError`] if the body is not valid in its codec.
 pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
     let bad = |what| RecordError { at: 0, what };
     let mut rest = body.clone();
@@ -125,7 +134,8 @@ pub(crate) fn unpack(body: &Bytes) -> Result<Bytes, RecordError> {
             lz4_flex::block::decompress(&rest, raw_bytes).ok()
         }
         ZSTD if raw_bytes <= RAW_BYTES_MAX => zstd::bulk::decompress(&rest, raw_bytes).ok(),
-        LZ4 | ZSTD => return Err(bad("a compressed block declares an impossible size")),
+        KAFKA if raw_bytes <= RAW_BYTES_MAX => kafka::unpack(body, raw_bytes),
+        LZ4 | ZSTD | KAFKA => return Err(bad("a compressed block declares an impossible size")),
         _ => return Err(bad("an unknown codec")),
     };
     let raw = raw.ok_or_else(|| bad("a block cannot be decompressed"))?;
@@ -189,7 +199,7 @@ mod tests {
             assert!(sections(&packed.slice(..cut)).is_err(), "cut at {cut}");
         }
         let mut codec = packed.to_vec();
-        codec[2] = 3;
+        codec[2] = 4;
         assert!(sections(&codec.into()).is_err());
         for raw in [0, 1, u32::MAX] {
             let mut other = packed.to_vec();

@@ -311,9 +311,12 @@ impl Section {
 /// # Errors
 /// [`RecordError`] where the body does not fit the layout.
 pub fn sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
-    let body = if is_packed(body) { unpack(body)? } else { body.clone() };
+    if is_packed(body) { unpacked_sections(&unpack(body)?) } else { unpacked_sections(body) }
+}
+
+pub(crate) fn unpacked_sections(body: &Bytes) -> Result<Vec<Section>, RecordError> {
     let mut found = Vec::new();
-    visit_unpacked(&body, |index, record_count, records| {
+    visit_unpacked(body, |index, record_count, records| {
         found.push(Section { index, record_count, records: body.slice_ref(records) });
         Ok(())
     })?;
@@ -343,7 +346,7 @@ pub fn visit_records(
 }
 
 /// Visits the index, record count and records of each section.
-fn visit_unpacked(
+pub(crate) fn visit_unpacked(
     body: &[u8],
     mut visit: impl FnMut(u16, u32, &[u8]) -> Result<(), RecordError>,
 ) -> Result<(), RecordError> {

@@ -333,4 +333,8 @@ marks! {
     IdsFromCopy "logserver.ids_from_copy" Common,
     /// A proxy refused a write whose stream an earlier version deletes.
     DeletionOvertook "proxy.deletion_overtook" Rare,
+    /// A block was stored as the batches of Kafka producers.
+    KafkaBatchesStored "proxy.kafka_batches_stored" Rare,
+    /// A client's request waited for a deferred announcement.
+    ReadAwaitedAnnounce "logserver.read_awaited_announce" Common,
 }

@@ -30,6 +30,7 @@ impl Message {
         match self {
             Self::CommitRequest(request) => Some(request),
             Self::AppendBatch(batch) => Some(&batch.request),
+            Self::KafkaCommit(commit) => Some(&commit.request),
             _ => None,
         }
     }

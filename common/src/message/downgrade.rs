@@ -2,7 +2,9 @@
 
 use super::{Message, Pulled};
 use crate::Payload;
+use crate::packed::kafka::has_kafka_batches;
 use crate::packed::{is_zstd, pack, unpack};
+use crate::wire::{KAFKA_BATCH_PROTOCOL, ZSTD_PROTOCOL};
 
 impl Message {
     /// What a node gets instead if its protocol lacks this message.
@@ -13,23 +15,36 @@ impl Message {
             Self::PagedCopy(paged) => Some(paged.clone().without_pages()),
             Self::VersionRequestWithDeletions(full) => Some(full.request.into()),
             Self::VersionReplyWithDeletions(full) => Some(full.reply.clone().into()),
+            Self::DurableWithoutReaders(full) => Some(full.0.clone().into()),
+            Self::KafkaCommit(full) => Some(full.request.clone().into()),
             _ => None,
         }
     }
 }
 
 impl Pulled {
-    /// The response with its zstd blocks in LZ4, or `None` if it has none. A damaged block stays as it is, so
-    /// that the client sees the damage.
+    /// The response with its zstd blocks in LZ4, or `None` if it has none.
     #[must_use]
     pub fn without_zstd(&self) -> Option<Self> {
+        self.for_protocol(ZSTD_PROTOCOL - 1)
+    }
+
+    /// The response with the blocks that a protocol lacks in LZ4, or `None` if it has none. A damaged block
+    /// stays as it is, so that the client sees the damage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_protocol(&self, protocol: u16) -> Option<Self> {
+        let is_too_new = |body: &[u8]| {
+            (protocol < ZSTD_PROTOCOL && is_zstd(body))
+                || (protocol < KAFKA_BATCH_PROTOCOL && has_kafka_batches(body))
+        };
         // A log server starts a piece with each block.
-        self.payload.pieces().iter().find(|piece| is_zstd(piece))?;
+        self.payload.pieces().iter().find(|piece| is_too_new(piece))?;
         let (mut rest, mut payload) = (self.payload.contiguous(), Payload::new());
         let mut blocks = self.blocks.clone();
         for block in &mut blocks {
             let mut body = rest.split_to(rest.len().min(block.bytes as usize));
-            if is_zstd(&body)
+            if is_too_new(&body)
                 && crc32c::crc32c(&body) == block.checksum
                 && let Ok(raw) = unpack(&body)
             {

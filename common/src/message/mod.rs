@@ -45,6 +45,7 @@ pub(crate) mod copy;
 mod damage;
 pub(crate) mod deletions;
 mod downgrade;
+mod kafka_commit;
 pub(crate) mod ledger;
 mod link;
 mod moves;
@@ -75,9 +76,13 @@ pub use damage::{LockSource, LogDamaged};
 #[doc(hidden)]
 pub use deletions::{VersionReplyWithDeletions, VersionRequestWithDeletions};
 #[doc(hidden)]
+pub use kafka_commit::KafkaCommit;
+#[doc(hidden)]
 pub use ledger::{LedgerExcerpt, ReadLedger};
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
 pub use moves::{MoveCopy, MovePoll, MoveReport};
+#[doc(hidden)]
+pub use pipeline::DurableWithoutReaders;
 pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
     ResolveTransaction, Resolved, Settle, Settlement, Verdict, VersionReply, VersionRequest,
@@ -264,6 +269,8 @@ messages! {
     185 CopiedPage Pull boxed,
     190 VersionRequestWithDeletions Control,
     191 VersionReplyWithDeletions Control boxed,
+    200 DurableWithoutReaders Commit,
+    201 KafkaCommit Commit boxed,
 }
 
 impl Message {

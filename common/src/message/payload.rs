@@ -15,6 +15,7 @@ impl Message {
         match self {
             Self::CommitRequest(body) => body.payload.clone(),
             Self::AppendBatch(body) => body.request.payload.clone(),
+            Self::KafkaCommit(body) => body.request.payload.clone(),
             Self::Push(body) => body.payload.clone(),
             Self::Pulled(body) => body.payload.clone(),
             Self::Copied(body) => body.payload.clone(),
@@ -45,6 +46,7 @@ impl Message {
         match &mut self {
             Self::CommitRequest(body) => body.payload = payload.into(),
             Self::AppendBatch(body) => body.request.payload = payload.into(),
+            Self::KafkaCommit(body) => body.request.payload = payload.into(),
             Self::Push(body) => body.payload = payload.into(),
             Self::Pulled(body) => body.payload = payload.into(),
             Self::Copied(body) => body.payload = payload.into(),

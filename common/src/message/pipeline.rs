@@ -214,3 +214,8 @@ pub struct Confirmed {
     /// This server's durable version now.
     pub durable: Version,
 }
+
+/// Log server to proxy: a [`Durable`] for which no reader waits, so its [`Announce`] may be deferred
+/// (protocol 13).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct DurableWithoutReaders(pub Durable);

@@ -7,10 +7,8 @@ use archive::internal::{Capture, CaptureError, Copied, Step, Target};
 use common::archive::ArchivedBlock;
 use common::catalog::Catalog;
 use common::message::StreamState;
-use common::packed::is_zstd;
 use common::{Epoch, Knobs, Offset, StreamId, Version};
 
-use crate::manifest::ZSTD_FORMAT;
 use crate::restore::restore_count;
 use crate::source::{Source, retry};
 use crate::upload::Uploader;
@@ -131,9 +129,7 @@ async fn check_history(source: &Source<'_>, capture: &mut Capture, draft: &Draft
 
 impl Draft {
     fn count(&mut self, block: &ArchivedBlock) {
-        if is_zstd(&block.body) {
-            self.manifest.format = self.manifest.format.max(ZSTD_FORMAT);
-        }
+        self.manifest.require_codec_of(&block.body);
         let known = self.manifest.streams.entry(block.entry.stream.0).or_default();
         known.next_offset = block.end_offset().0;
         known.last_version = block.version.0;

@@ -13,9 +13,12 @@ use crate::{Error, ErrorKind, Result, Target};
 /// The format of data objects, and of a manifest without zstd blocks.
 pub(crate) const FORMAT: u32 = 1;
 /// The format of a manifest whose objects have zstd blocks. 0.2.0 would restore them, and fail to read them.
-pub(crate) const ZSTD_FORMAT: u32 = 2;
+const ZSTD_FORMAT: u32 = 2;
 /// The format of a base, of progress, and of a manifest with objects of earlier attempts.
-pub(crate) const LATEST_FORMAT: u32 = 3;
+pub(crate) const BASE_FORMAT: u32 = 3;
+/// The format of a manifest whose objects have Kafka's batches, which 0.3.0 cannot read.
+const KAFKA_FORMAT: u32 = 4;
+const LATEST_FORMAT: u32 = KAFKA_FORMAT;
 /// Enough for about a million streams, or 30 TB in one backup.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Versions, offsets, epochs and stream ids stay below this, so that sums cannot overflow.
@@ -111,6 +114,15 @@ struct Format {
 }
 
 impl Manifest {
+    /// Raises the format, so that a release which cannot read this block refuses the backup.
+    pub(crate) fn require_codec_of(&mut self, body: &[u8]) {
+        if common::internal::has_kafka_batches(body) {
+            self.format = self.format.max(KAFKA_FORMAT);
+        } else if common::packed::is_zstd(body) {
+            self.format = self.format.max(ZSTD_FORMAT);
+        }
+    }
+
     /// The size of the data objects.
     #[must_use]
     pub fn bytes(&self) -> u64 {

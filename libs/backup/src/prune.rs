@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use common::Version;
 
-use crate::manifest::{BASE_DATA, DATA, LATEST_FORMAT, MANIFESTS};
+use crate::manifest::{BASE_DATA, BASE_FORMAT, DATA, MANIFESTS};
 use crate::replay::Replay;
 use crate::shell::Creation;
 use crate::upload::Uploader;
@@ -77,7 +77,7 @@ fn empty_base(last: Manifest, hash: String, attempt: u64) -> Manifest {
         end_offset: stream.first_offset,
     });
     Manifest {
-        format: LATEST_FORMAT,
+        format: BASE_FORMAT,
         previous: String::new(),
         replaces: Some(hash),
         attempt,
@@ -131,7 +131,7 @@ async fn fill(
     verify(target, base).await
 }
 
-/// Also updates the base's gaps and record count.
+/// Also updates the base's format, gaps and record count.
 fn drop_trimmed(batch: &mut Batch, base: &mut Manifest) {
     for (entry, _) in &batch.blocks {
         let end = entry.base_offset.0 + u64::from(entry.record_count);
@@ -142,6 +142,7 @@ fn drop_trimmed(batch: &mut Batch, base: &mut Manifest) {
     for (entry, body) in &mut batch.blocks {
         // A slice would keep its whole object in memory.
         *body = Bytes::copy_from_slice(body);
+        base.require_codec_of(body);
         if !entry.stream.is_system() {
             base.records += u64::from(entry.record_count);
         }

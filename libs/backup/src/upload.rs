@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use common::Version;
 
-use crate::manifest::{LATEST_FORMAT, Object};
+use crate::manifest::{BASE_FORMAT, Object};
 use crate::object::Encoder;
 use crate::shell::Task;
 use crate::{Batch, Manifest, Result, Target};
@@ -71,8 +71,11 @@ impl Uploader {
     ) -> Result<()> {
         if self.progress.is_none() && self.bytes >= self.progress_due_bytes {
             self.start_upload();
-            let progress =
-                Manifest { format: LATEST_FORMAT, position: Some(position.0), ..manifest.clone() };
+            let progress = Manifest {
+                format: manifest.format.max(BASE_FORMAT),
+                position: Some(position.0),
+                ..manifest.clone()
+            };
             self.progress = Some((self.uploaded.objects.len() + self.in_flight.len(), progress));
         }
         self.wait_until_at_most(IN_FLIGHT_OBJECTS_MAX).await

@@ -194,6 +194,15 @@ impl Node {
         self.hosted.as_ref().filter(|hosted| hosted.is_serving).map(|hosted| hosted.plan.epoch)
     }
 
+    /// The log servers of its newest plan, with the absent ones.
+    #[doc(hidden)]
+    pub fn log_server_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.hosted.iter().flat_map(|hosted| {
+            let present = hosted.plan.log_servers.iter().map(|server| server.node);
+            present.chain(hosted.plan.absent.iter().copied())
+        })
+    }
+
     /// Whether this node's leader role needs all nodes to speak at least protocol 3.
     #[must_use]
     pub fn leads_configured_cluster(&self) -> bool {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use common::internal::event_times;
 use common::packed::is_packed;
 use common::record::{SECTION_HEADER_BYTES, sections};
 use common::{StreamId, TimeKind, TimeRange, Version, WallTime};
@@ -115,6 +116,10 @@ impl Zone {
         self.bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         self.block_count += 1;
         self.commits = self.commits.with(TimeKind::Commit.time_us(None, commit_time));
+        if let Some(stated) = pieces.first().and_then(|first| event_times(first, commit_time)) {
+            return stated
+                .for_each(|(min_us, max_us)| self.add_events(Interval { min_us, max_us }));
+        }
         let mut visit = |records: &[u8]| {
             let (min_us, max_us) = TimeKind::Event.bounds_us(records, commit_time);
             self.add_events(Interval { min_us, max_us });

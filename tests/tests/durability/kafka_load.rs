@@ -10,9 +10,13 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::protocol::Request;
 
 use crate::durability::deployment::Deployment;
-use crate::kafka::wire::{Wire, batch, produce_request};
+use crate::durability::mixed_versions::old_binary;
+use crate::kafka::compression::{ZSTD, compressed};
+use crate::kafka::wire::{Wire, batch, produce_request, with_producer};
 
 const TOPIC: &str = "topic";
+/// Enough for a block that states its event times, or keeps the producer's batch.
+const VALUE_BYTES: usize = 5000;
 
 #[derive(Default)]
 pub(crate) struct KafkaLoad {
@@ -20,17 +24,23 @@ pub(crate) struct KafkaLoad {
 }
 
 impl KafkaLoad {
+    /// Call it before other streams are created without a pause: a released client would lose its id to them
+    /// each time.
+    pub(crate) fn create_topic(nodes: &mut Deployment) {
+        nodes.cli(&["stream", "create", TOPIC]).unwrap();
+    }
+
     /// Checks that the last batch and offset are remembered, and adds one of each.
     pub(crate) fn step(&mut self, nodes: &mut Deployment) {
         let count = self.produced_count;
-        if count == 0 {
-            nodes.cli(&["stream", "create", TOPIC]).unwrap();
-        } else {
+        if count > 0 {
             let groups = nodes.cli(&["kafka", "groups"]).unwrap();
             assert_eq!((groups.len(), &groups[0]["lag"]), (1, &1.into()), "{groups:?}");
         }
         for sequence in (count - 1).max(0)..=count {
-            let request = produce_request(TOPIC, batch(&[Record::append("v")], Some(sequence)));
+            let plain = batch(&[Record::append("v".repeat(VALUE_BYTES))], None);
+            let request =
+                produce_request(TOPIC, with_producer(&compressed(&plain), ZSTD, 1, sequence));
             let response = first_success(nodes, &request, |of| {
                 of.responses[0].partition_responses[0].error_code
             });
@@ -45,6 +55,11 @@ impl KafkaLoad {
         let request = message!(OffsetCommitRequest { group_id: string("g"), topics });
         first_success(nodes, &request, |of| of.topics[0].partitions[0].error_code);
         self.produced_count += 1;
+        let client = std::mem::replace(&mut nodes.client, old_binary());
+        let values =
+            nodes.cli(&["pull", TOPIC]).unwrap().into_iter().map(|mut of| of["value"].take());
+        nodes.client = client;
+        assert!(values.eq(vec!["v".repeat(VALUE_BYTES); self.produced_count as usize]));
     }
 }
 

@@ -205,6 +205,7 @@ fn rolling_upgrade(replicas: u64) {
     nodes.start_all().unwrap();
     let mut model = Model::create(nodes);
     model.write(nodes, ALL, 12).unwrap();
+    kafka.iter().for_each(|_| KafkaLoad::create_topic(nodes));
     let clients = [(&old, &old), (&old, &new), (&new, &old), (&new, &new)];
     let start = |(number, (writer, reader)): (_, (&PathBuf, &PathBuf))| {
         Load::start(nodes, format!("load-{number}"), writer, reader)

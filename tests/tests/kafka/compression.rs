@@ -4,12 +4,12 @@ use bytes::{Buf, Bytes};
 use client::PullFrom;
 use common::Version;
 use common::record::{Record, decode_records};
-use tests::{SMALL_FILES, run};
+use tests::{Node, SMALL_FILES, run};
 
 use crate::kafka::wire::{Wire, batch, fetch_request, with_producer};
 use crate::kafka::{commit, snapshot_bytes, start, stored_bytes, wait_until};
 
-const ZSTD: u8 = 4;
+pub(crate) const ZSTD: u8 = 4;
 /// The offset of a batch's codec.
 const CODEC: usize = 22;
 
@@ -41,12 +41,28 @@ fn a_compressed_batch_stays_small_on_disk_and_in_fetches() {
 
 #[test]
 fn recent_batches_are_fetched_as_produced_from_any_offset_and_under_any_limit() {
-    let (_directory, node, mut wire) = start(SMALL_FILES);
+    fetch_as_produced(&["--knob", "kafka_block_bytes_min=0"], |_| {});
+}
+
+#[test]
+fn stored_batches_are_fetched_as_produced_after_a_restart() {
+    fetch_as_produced(&[], |node| {
+        node.kill();
+        node.start_again();
+        let pulled = node.cli(&["pull", "t"]).json();
+        assert_eq!((pulled.len(), &pulled[302]["key"]), (903, &"1".into()));
+    });
+}
+
+fn fetch_as_produced(options: &[&str], before_fetch: impl FnOnce(&mut Node)) {
+    let (_directory, mut node, mut wire) = start(&[SMALL_FILES, options].concat());
     let sent = compressed(&batch(&events(), None));
     for producer in 0..3 {
         wire.produce("t", with_producer(&sent, ZSTD, producer, 0)).unwrap();
         node.cli(&["append", "t", "native"]);
     }
+    before_fetch(&mut node);
+    let mut wire = Wire::connect(&node);
     let verbatim_count =
         |batches: &[Bytes]| batches.iter().filter(|of| of[61..] == sent[61..]).count();
     let values = |batches: &[Bytes]| {
@@ -160,7 +176,7 @@ fn records_of(batch: &Bytes) -> Vec<Record> {
 }
 
 /// At another level than the gateway's. The attributes and the checksum are not set.
-fn compressed(plain: &[u8]) -> Vec<u8> {
+pub(crate) fn compressed(plain: &[u8]) -> Vec<u8> {
     let mut batch = [&plain[..61], &zstd::bulk::compress(&plain[61..], 9).unwrap()].concat();
     let length = batch.len() as u32 - 12;
     batch[8..12].copy_from_slice(&length.to_be_bytes());

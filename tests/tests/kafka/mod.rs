@@ -1,7 +1,7 @@
 //! The Kafka gateway and snapshots on a real node. `scripts/interop` has the tests with third-party clients.
 
 mod admin;
-mod compression;
+pub(crate) mod compression;
 mod coordinator;
 mod exactly_once;
 mod offsets;

@@ -1,4 +1,4 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, 11 and 12.
+//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, and 11 to 13.
 
 use common::archive::{ArchiveId, Eviction};
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
@@ -22,6 +22,7 @@ const FRAMES_8: &[u8] = include_bytes!("../../data/formats/protocol-8");
 const FRAMES_9: &[u8] = include_bytes!("../../data/formats/protocol-9");
 const FRAMES_11: &[u8] = include_bytes!("../../data/formats/protocol-11");
 const FRAMES_12: &[u8] = include_bytes!("../../data/formats/protocol-12");
+const FRAMES_13: &[u8] = include_bytes!("../../data/formats/protocol-13");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -170,6 +171,27 @@ fn the_frames_of_protocol_12_are_frozen() {
         [Some(request.into()), Some(reply.into())]
     );
     assert_eq!(frames(full, 12), FRAMES_12);
+}
+
+#[test]
+fn the_frames_of_protocol_13_are_frozen() {
+    use common::message::{
+        CommitKind, CommitRequest, Durable, DurableWithoutReaders, KafkaCommit, LogState, PushAck,
+    };
+    let acks = vec![PushAck { version: Version(5), base_offsets: vec![Offset(3)] }];
+    let durable = Durable { durable: Version(6), acks, state: LogState::Open };
+    let mut request = CommitRequest::empty(CommitKind::User, RequestId(7));
+    request.payload.push("records".into());
+    let full = [
+        DurableWithoutReaders(durable.clone()).into(),
+        KafkaCommit { request: request.clone(), batches: vec![(StreamId(17), "batch".into())] }
+            .into(),
+    ];
+    assert_eq!(
+        full.each_ref().map(Message::downgraded),
+        [Some(durable.into()), Some(request.into())]
+    );
+    assert_eq!(frames(full, 13), FRAMES_13);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

@@ -171,7 +171,14 @@ fn as_append(waiting: &Waiting) -> Option<&Sealed> {
 }
 
 const fn blind(request: CommitRequest, bytes: u64) -> Sealed {
-    Sealed { request, id: IdChoice::Session, repeat: None, pinned: false, bytes }
+    Sealed {
+        request,
+        kafka_batches: Vec::new(),
+        id: IdChoice::Session,
+        repeat: None,
+        pinned: false,
+        bytes,
+    }
 }
 
 /// Whether the batch has certainly not committed, and some of its appends might on their own. A full disk

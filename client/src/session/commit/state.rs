@@ -2,9 +2,11 @@
 
 use core::time::Duration;
 
-use common::message::{AppendBatch, CommitKind, CommitRequest, FoundId, IdFound};
+use bytes::Bytes;
+use common::message::{AppendBatch, CommitKind, CommitRequest, FoundId, IdFound, KafkaCommit};
 use common::{
-    Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Refusal, RequestId, Time, Version,
+    Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Refusal, RequestId, StreamId, Time,
+    Version,
 };
 
 use crate::Error;
@@ -21,6 +23,7 @@ pub(in crate::session) struct Commit {
     pub(in crate::session) lane: Option<LaneId>,
     /// Has the id and the read version of the current attempt, but no request numbers.
     pub(super) request: CommitRequest,
+    pub(super) kafka_batches: Vec<(StreamId, Bytes)>,
     pub(super) id: IdChoice,
     pub(super) repeat: Option<Repeat>,
     pub(super) pinned: bool,
@@ -86,7 +89,7 @@ impl Commit {
         sealed: Sealed,
         (deadline, began): (Time, CallStart),
     ) -> Self {
-        let Sealed { mut request, id, repeat, pinned, bytes } = sealed;
+        let Sealed { mut request, kafka_batches, id, repeat, pinned, bytes } = sealed;
         request.id = match id {
             IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
             IdChoice::Caller(id) | IdChoice::CallerFresh(id) | IdChoice::CallerUnused(id, _) => {
@@ -104,6 +107,7 @@ impl Commit {
             owner,
             lane,
             request,
+            kafka_batches,
             id,
             repeat,
             pinned,
@@ -153,7 +157,13 @@ impl Commit {
         let mut request = CommitRequest { request: number, answered_below, ..self.request.clone() };
         // The report distinguishes a conflict on the id from a conflict on the caller's reads.
         request.report_conflicts |= self.has_callers_id() || self.fenced;
-        if self.is_append_batch() { AppendBatch::new(request).into() } else { request.into() }
+        if self.is_append_batch() {
+            AppendBatch::new(request).into()
+        } else if self.kafka_batches.is_empty() {
+            request.into()
+        } else {
+            KafkaCommit { request, batches: self.kafka_batches.clone() }.into()
+        }
     }
 
     /// Extends `absent_through` with a lookup that did not find the id. Fails with an unknown outcome if ids

@@ -112,8 +112,8 @@ pub(super) struct Peers {
     pub(super) guard: Option<Guard>,
     connections: BTreeMap<ConnectionId, Known>,
     by_peer: BTreeMap<Peer, ConnectionId>,
-    /// The nodes that could not read zstd when they were last linked.
-    without_zstd: BTreeSet<NodeId>,
+    /// The protocol of each node's latest link.
+    last_protocols: BTreeMap<NodeId, u16>,
     /// Throttled responses, by when they are due.
     delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
     answers_refused: u64,
@@ -138,7 +138,7 @@ impl Peers {
             guard,
             connections: BTreeMap::new(),
             by_peer: BTreeMap::new(),
-            without_zstd: BTreeSet::new(),
+            last_protocols: BTreeMap::new(),
             delayed: BTreeMap::new(),
             answers_refused: 0,
             clients_max: connections_max - 2 * nameless_max,
@@ -271,7 +271,17 @@ impl Peers {
     }
 
     pub(super) fn node_without_zstd(&self) -> Option<NodeId> {
-        self.without_zstd.first().copied()
+        let mut nodes = self.last_protocols.iter();
+        nodes.find(|(_, protocol)| **protocol < wire::ZSTD_PROTOCOL).map(|(node, _)| *node)
+    }
+
+    /// Whether these nodes and all linked ones are known to speak `protocol`.
+    pub(super) fn all_speak(&self, nodes: impl Iterator<Item = NodeId>, protocol: u16) -> bool {
+        // The ids of nodes are below those of clients.
+        let linked =
+            self.by_peer.keys().map(|peer| peer.node).take_while(|node| node.0 <= NODE_ID_MAX);
+        let mut others = nodes.chain(linked).filter(|node| *node != self.me.node);
+        others.all(|node| self.last_protocols.get(&node) >= Some(&protocol))
     }
 
     fn client_count(&self) -> usize {
@@ -308,8 +318,7 @@ impl Peers {
         assert!(known.peer.is_none(), "{id} led to {:?}, now to {peer:?}", known.peer);
         (known.peer, known.is_client, known.protocol) = (Some(peer), is_client, protocol);
         if !is_client {
-            self.without_zstd.remove(&peer.node);
-            self.without_zstd.extend((protocol < wire::ZSTD_PROTOCOL).then_some(peer.node));
+            self.last_protocols.insert(peer.node, protocol);
         }
         let twin = self.by_peer.insert(peer, id);
         assert!(twin.is_none(), "{peer:?} has two connections, {twin:?} and {id}");
@@ -407,10 +416,8 @@ impl Peers {
                     let message = Refused { request: pulled.request, refusal }.into();
                     return send_on(&connection, &Envelope { message, ..*envelope });
                 }
-                let converted =
-                    (known.protocol < wire::ZSTD_PROTOCOL).then(|| pulled.without_zstd());
-                let lz4 = converted
-                    .flatten()
+                let lz4 = pulled
+                    .for_protocol(known.protocol)
                     .map(|lz4| (lz4.payload.len(), Envelope { message: lz4.into(), ..*envelope }));
                 let (bytes, envelope) = lz4
                     .as_ref()

@@ -37,6 +37,13 @@ struct Entries {
 
 type Key = (StreamId, Encoding, Offset);
 
+impl Encoding {
+    /// That of a batch as it was produced.
+    pub(crate) const fn of_producer(codec: Codec) -> Self {
+        Self { codec, timestamps: Timestamps::CreateTime, shows_versions: false }
+    }
+}
+
 impl BatchCache {
     /// The batch must be committed.
     pub(crate) fn insert(&self, stream: StreamId, encoding: Encoding, batch: FetchedBatch) {

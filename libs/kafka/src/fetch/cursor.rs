@@ -5,9 +5,10 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use client::snapshot::Snapshot;
 use client::{Block, PullFrom, RecordRun};
+use common::internal::{has_kafka_batches, kafka_batch, kafka_batches};
 use common::message::Place;
 use common::packed::raw_bytes;
 use common::record::RecordRef;
@@ -61,6 +62,27 @@ impl Cursor {
     pub(super) fn end(&self) -> Offset {
         let end = self.blocks.back().map(Block::end_offset);
         end.or(self.runs.back().map(RecordRun::end_offset)).unwrap_or(self.offset)
+    }
+
+    /// The producer's batch that starts at the cursor, with its version, if the log has kept it.
+    pub(super) fn stored_batch(&self) -> Option<(Bytes, Version)> {
+        let block = self.blocks.front()?;
+        let mut skipped = self.offset.0.checked_sub(block.base_offset.0)?;
+        for batch in kafka_batches(block.raw()?.0) {
+            if skipped == 0 {
+                return Some((batch, block.version));
+            }
+            skipped = skipped.checked_sub(kafka_batch::record_count(&batch))?;
+        }
+        None
+    }
+
+    /// The start of the first block after the cursor that has producers' batches.
+    pub(super) fn next_stored_offset(&self) -> Option<Offset> {
+        let mut later = self.blocks.iter().filter(|block| block.base_offset > self.offset);
+        Some(
+            later.find(|of| of.raw().is_some_and(|(body, _)| has_kafka_batches(body)))?.base_offset,
+        )
     }
 
     /// Passes records to `take` until it refuses one, or the cursor has reached `until`.

@@ -199,7 +199,7 @@ impl Gateway {
                 isolated.update(self, parts);
             }
             for part in parts.iter_mut() {
-                bytes += part.add_cached(self, bytes, bytes_max);
+                bytes += part.add_compressed(self, bytes, bytes_max);
                 // The first partition with records must start the response: its record may exceed the limits.
                 if bytes == 0 && (part.is_behind() || part.has_records()) {
                     break;

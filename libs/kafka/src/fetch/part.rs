@@ -7,7 +7,7 @@ use kafka_protocol::messages::fetch_response::PartitionData;
 use super::cursor::Cursor;
 use super::{Encoding, Epochs, Range};
 use crate::error::{Failure, Result};
-use crate::records::{BatchWriter, Codec, FetchedBatch};
+use crate::records::{BatchWriter, Codec, FetchedBatch, codec_of};
 use crate::{Gateway, message};
 
 /// Clients of earlier versions cannot read zstd.
@@ -24,11 +24,11 @@ pub(super) struct Part {
     epochs: Epochs,
     encoding: Encoding,
     batches: Vec<Bytes>,
-    /// What `batches` count towards the limits: the uncompressed size, unless they were cached.
+    /// What `batches` count towards the limits: the uncompressed size, unless they came compressed.
     batches_bytes: usize,
     /// The records after `batches`.
     writer: BatchWriter,
-    /// The next batch is cached, and left for the next fetch.
+    /// The next batch is compressed already, and left for the next fetch.
     is_full: bool,
 }
 
@@ -67,8 +67,8 @@ impl Part {
         !self.is_isolated && !self.has_records() && self.cursor.offset < self.range.end
     }
 
-    /// Adds the cached batches that follow. Returns the bytes added.
-    pub(super) fn add_cached(
+    /// Adds the compressed batches that follow, from the log or the cache. Returns the bytes added.
+    pub(super) fn add_compressed(
         &mut self,
         gateway: &Gateway,
         response_bytes: usize,
@@ -85,7 +85,8 @@ impl Part {
             .filter(|codec| *codec != Codec::Zstd || self.request_version >= ZSTD_VERSION)
             .unwrap_or(Codec::Uncompressed);
         let limit = self.limit(response_bytes, response_bytes_max);
-        while let Some(batch) = self.next_cached(gateway, self.cursor.offset)
+        while let Some(batch) =
+            self.next_stored().or_else(|| self.next_cached(gateway, self.cursor.offset))
             && batch.offsets().start == self.cursor.offset
             && batch.offsets().end <= end
         {
@@ -113,9 +114,15 @@ impl Part {
         let before = self.bytes();
         let limit = self.limit(response_bytes, response_bytes_max);
         while self.cursor.has_records() {
-            self.add_cached(gateway, response_bytes + self.bytes() - before, response_bytes_max);
+            self.add_compressed(
+                gateway,
+                response_bytes + self.bytes() - before,
+                response_bytes_max,
+            );
             let next = self.next_cached(gateway, self.cursor.offset.plus(1));
-            let until = next.map_or(Offset(u64::MAX), |batch| batch.offsets().start);
+            let starts =
+                [next.map(|batch| batch.offsets().start), self.cursor.next_stored_offset()];
+            let until = starts.into_iter().flatten().min().unwrap_or(Offset(u64::MAX));
             if !self.is_full {
                 self.encode(until, limit, response_bytes == 0);
             }
@@ -156,6 +163,13 @@ impl Part {
     /// The size to which it may grow.
     fn limit(&self, response_bytes: usize, response_bytes_max: usize) -> usize {
         self.bytes_max.min(self.bytes() + response_bytes_max.saturating_sub(response_bytes))
+    }
+
+    /// The log's batch at the cursor, if it has this part's encoding.
+    fn next_stored(&self) -> Option<FetchedBatch> {
+        let (batch, version) = self.cursor.stored_batch()?;
+        (Encoding::of_producer(codec_of(&batch)?) == self.encoding)
+            .then(|| FetchedBatch::from_stored(&batch, self.cursor.offset, self.epochs.at(version)))
     }
 
     /// Not below the log's first offset, where compaction may have removed records.

@@ -1,7 +1,7 @@
 //! Turns compression on for the partitions whose producers or settings ask for it.
 //!
-//! The proxy then stores their blocks with zstd, whatever the producer's codec. That codec is remembered for
-//! fetches, because the topic's consumers may know no other.
+//! The proxy then stores their blocks as the producers' batches, or else with zstd. The producer's codec is
+//! remembered for fetches, because the topic's consumers may know no other.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use super::plan::Incoming;
 use crate::Gateway;
 use crate::error::Failure;
 use crate::fetch::{Encoding, Epochs};
-use crate::records::{Codec, Timestamps};
+use crate::records::{Codec, Timestamps, Verbatim};
 use crate::state::State;
 use crate::state::rows::CodecRow;
 
@@ -69,15 +69,8 @@ impl Gateway {
     /// Keeps a committed batch for the consumers, if the topic's settings leave it unchanged.
     pub(super) fn cache_produced(&self, batch: &Incoming<'_>, stream: StreamId, base: Offset) {
         let state = self.store.state();
-        if let (Some(verbatim), Some(codec)) = (batch.verbatim, batch.codec)
-            && codec != Codec::Uncompressed
-            && state.fetch_codec(stream) == Some(codec)
-            && let Ok((_, settings)) = state.partition(batch.topic, batch.index)
-            && settings.timestamps() == Timestamps::CreateTime
-            && !settings.shows_versions()
-        {
-            let encoding =
-                Encoding { codec, timestamps: Timestamps::CreateTime, shows_versions: false };
+        if let (Some(verbatim), Some(codec)) = (batch.as_fetched(&state, stream), batch.codec) {
+            let encoding = Encoding::of_producer(codec);
             self.batches.insert(stream, encoding, verbatim.at(base, Epochs::of(&state).current()));
         }
     }
@@ -127,6 +120,18 @@ impl Gateway {
                 && (is_compressed || batch_bytes >= UNCOMPRESSED_BYTES_MIN)
                 && state.age_of(known, self.runtime.wall()) >= CODEC_LIFETIME
         })
+    }
+}
+
+impl<'a> Incoming<'a> {
+    /// The compressed batch, if consumers can get it as it is.
+    pub(super) fn as_fetched(&self, state: &State, stream: StreamId) -> Option<Verbatim<'a>> {
+        let codec = self.codec.filter(|codec| *codec != Codec::Uncompressed)?;
+        let (_, settings) = state.partition(self.topic, self.index).ok()?;
+        let is_unchanged = state.fetch_codec(stream) == Some(codec)
+            && settings.timestamps() == Timestamps::CreateTime
+            && !settings.shows_versions();
+        self.verbatim.filter(|_| is_unchanged)
     }
 }
 

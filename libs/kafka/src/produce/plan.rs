@@ -167,6 +167,9 @@ impl<'a> Plan<'a> {
         self.producers.extend(producer);
         self.record_counts.insert(stream, planned.preceding + batch.count);
         self.changes.append(stream, batch.records.clone());
+        if let Some(verbatim) = incoming.as_fetched(self.state, stream) {
+            self.changes.transaction.offer_kafka_batch(stream, &verbatim.at(Offset::ZERO, 0).0);
+        }
         Ok(planned)
     }
 

@@ -4,15 +4,14 @@ use core::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use common::Offset;
+use common::internal::kafka_batch::{self, CODEC_BITS, COUNT_START};
 
-use super::decode::CODEC_BITS;
 use super::{CHECKSUM_END, Codec, HEADER_BYTES, LENGTH_END};
 
 /// Smaller batches gain too little from compression.
 const COMPRESSED_BYTES_MIN: usize = 256;
 const LAST_DELTA_START: usize = 23;
 const MAX_TIMESTAMP_START: usize = 35;
-const COUNT_START: usize = 57;
 
 #[derive(Clone)]
 pub(crate) struct FetchedBatch(pub(crate) Bytes);
@@ -27,11 +26,16 @@ pub(crate) struct Verbatim<'a> {
 
 impl FetchedBatch {
     /// Splits a writer's output.
-    pub(crate) fn split(mut batches: Bytes) -> impl Iterator<Item = Self> {
-        core::iter::from_fn(move || {
-            let length = batches.get(LENGTH_END - 4..)?.get_u32() as usize;
-            Some(Self(batches.split_to(LENGTH_END + length)))
-        })
+    pub(crate) fn split(batches: Bytes) -> impl Iterator<Item = Self> {
+        kafka_batch::split(batches).map(Self)
+    }
+
+    /// A copy of a batch of the log, with the two fields that its checksum does not cover.
+    pub(crate) fn from_stored(stored: &[u8], base_offset: Offset, leader_epoch: i32) -> Self {
+        let mut out = stored.to_vec();
+        (&mut out[..]).put_u64(base_offset.0);
+        (&mut out[LENGTH_END..]).put_i32(leader_epoch);
+        Self(out.into())
     }
 
     /// Replaces the base offset of each batch, which its checksum does not cover.

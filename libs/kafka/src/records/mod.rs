@@ -10,16 +10,15 @@
 //! The batch codec of `kafka-protocol` is not used: it drops repeated header names, and decompresses without
 //! a limit.
 
-mod compression;
 mod decode;
 mod encode;
 mod fetched;
 mod framing;
 #[cfg(test)]
 mod tests;
-pub(crate) mod varint;
 
-pub(crate) use compression::Codec;
+use common::internal::kafka_batch::{self, CHECKSUM_END, HEADER_BYTES, LENGTH_END, compression};
+pub(crate) use common::internal::kafka_batch::{compression::Codec, varint};
 pub use decode::{Batch, Sequence, decode};
 pub(crate) use decode::{codec_of, decode_produced};
 pub use encode::{BatchWriter, Timestamps};
@@ -27,17 +26,12 @@ pub(crate) use fetched::{FetchedBatch, Verbatim};
 
 /// A record's last header, present if something is null that the op cannot express. Its value is a bitmap,
 /// lowest bit first: bit 0 for the record's value, and bit 1 + n for the value of header n.
-pub const NULLS: &[u8] = b"millrace.nulls";
+pub const NULLS: &[u8] = kafka_batch::NULLS;
 
 /// A produced record with this header must get that offset, in decimal. The header is not stored.
-pub const EXPECTED_OFFSET: &[u8] = b"millrace.expected-offset";
+pub const EXPECTED_OFFSET: &[u8] = kafka_batch::EXPECTED_OFFSET;
 /// Fetch adds this header, in decimal, where the topic asks for it. Produce drops it, because stream
 /// processors forward the headers that they consume.
-pub const COMMIT_VERSION: &[u8] = b"millrace.commit-version";
+pub const COMMIT_VERSION: &[u8] = kafka_batch::COMMIT_VERSION;
 
 const MAGIC: u8 = 2;
-const HEADER_BYTES: usize = 61;
-/// The batch's length field counts from here.
-const LENGTH_END: usize = 12;
-/// The checksum covers the batch from here.
-const CHECKSUM_END: usize = 21;

@@ -3,7 +3,8 @@
 use std::io::Write;
 
 use bytes::{BufMut, Bytes};
-use common::record::borrowed_records;
+use common::internal::{kafka_batches, pack_kafka};
+use common::record::{Section, borrowed_records, sections};
 use common::{Offset, Prng, WallTime};
 use kafka_protocol::records::RecordBatchDecoder;
 
@@ -56,6 +57,32 @@ fn a_batch_is_verbatim_only_if_it_reads_as_its_stored_records() {
     for (case, body) in altered {
         let produced = batch("zstd", 1, &[&[2 * body.len() as u8], body].concat());
         assert!(decode_produced(&produced, BYTES_MAX).unwrap().1.is_none(), "{case}");
+    }
+}
+
+#[test]
+fn a_block_of_produced_batches_reads_as_their_records() {
+    for seed in 0..50 {
+        let (body, mut batches) = block_of_all_codecs(seed);
+        let packed = pack_kafka(&body, &batches).unwrap();
+        assert_eq!(sections(&packed), sections(&body), "seed {seed}");
+        assert_eq!(Vec::from_iter(kafka_batches(&packed)).concat(), batches.concat());
+        let half = batches[0].len() / 2;
+        batches[0].truncate(half);
+        assert_eq!(pack_kafka(&body, &batches), None, "it lacks records");
+    }
+}
+
+#[test]
+fn a_stored_block_of_batches_opens_and_no_damage_changes_its_records() {
+    let stored = Bytes::from_static(include_bytes!("../../../../tests/data/formats/block-kafka"));
+    let expected = sections(&block_of_all_codecs(1).0).unwrap();
+    assert_eq!(sections(&stored).unwrap(), expected);
+    for at in (1..stored.len()).step_by(3) {
+        let mut damaged = stored.to_vec();
+        damaged[at] ^= 1 << (at % 8);
+        assert!(sections(&damaged.into()).ok().is_none_or(|found| found == expected), "at {at}");
+        assert!(sections(&stored.slice(..at)).is_err(), "cut at {at}");
     }
 }
 
@@ -116,6 +143,20 @@ fn fuzz(seed_count: u64) {
         }
     }
     assert!(accepted_count > seed_count, "only {accepted_count} were accepted");
+}
+
+/// An uncompressed body, and two batches for each of its sections.
+fn block_of_all_codecs(seed: u64) -> (Bytes, Vec<Bytes>) {
+    let (mut rng, mut body, mut batches) = (Prng::new(seed), Vec::new(), Vec::new());
+    for (index, codec) in (0..).zip(&CODECS[1..]) {
+        let (count, records) = random_records(&mut rng);
+        let produced = batch(codec, 8 * count, &records.repeat(8));
+        let Batch { records, count, .. } = decode(&produced, BYTES_MAX).unwrap();
+        body.extend(Section::header(index, 2 * count, 2 * records.len()));
+        body.extend(records.repeat(2));
+        batches.push(produced.repeat(2).into());
+    }
+    (body.into(), batches)
 }
 
 fn write(batch: &Batch) -> Bytes {

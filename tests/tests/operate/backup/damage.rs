@@ -168,9 +168,9 @@ fn manifests_may_have_a_byte_order_mark_and_crlf_but_no_newer_format() {
         fs::write(object, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     }
     let _ = scratch.verify().with_code(0);
-    let hash = "dc1ccbe5a0bda3c96c8adffe89874abe5fecdbab457ebf237fc681991983e370";
-    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":4}}}}"#)).unwrap();
-    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 4"]);
+    let hash = "4f40a7f8eb71ad53b9f8cba59f029a5e300f62fe676bf0b4ae592fcb022c9b19";
+    fs::write(&objects[1], format!(r#"{{"sha256":"{hash}","manifest":{{"format":5}}}}"#)).unwrap();
+    assert_refused(scratch.try_restore("new", &[]), 3, &["unknown_format", "format 5"]);
 }
 
 #[test]

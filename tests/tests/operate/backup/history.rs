@@ -236,6 +236,27 @@ fn a_backup_of_format_2_restores_a_compressed_topic_and_a_consumer_group() {
 }
 
 #[test]
+fn a_backup_of_format_4_restores_a_producers_batch_and_a_base_keeps_that_format() {
+    let scratch = Scratch::with_fixture(4);
+    let node = scratch.restore("new", None);
+    let values = Vec::from_iter(pull(&node, "topic").into_iter().map(|of| of["value"].clone()));
+    assert_eq!(values, Vec::from_iter((0..20).map(|number| format!("{number:500}"))));
+
+    let assert_format_4 = || {
+        let manifest =
+            fs::read_to_string(&sorted_entries(&scratch.path("backups/manifests"))[0]).unwrap();
+        assert!(manifest.contains(r#""format":4,"#), "{manifest}");
+    };
+    fs::remove_dir_all(scratch.path("backups")).unwrap();
+    scratch.back_up(&node);
+    assert_format_4();
+    node.cli(&["append", "topic", "plain"]);
+    scratch.back_up(&node);
+    let _ = scratch.prune(1).with_code(0);
+    assert_format_4();
+}
+
+#[test]
 fn another_cluster_a_copy_and_a_restore_cannot_extend_the_chain() {
     let scratch = Scratch::new();
     let start_and_append = |name: &str| {

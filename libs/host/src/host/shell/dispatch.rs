@@ -89,7 +89,7 @@ impl Shell {
         }
     }
 
-    fn handle_envelope(&mut self, id: ConnectionId, envelope: Envelope) {
+    fn handle_envelope(&mut self, id: ConnectionId, mut envelope: Envelope) {
         let Some(known) = self.peers.get(id) else { return };
         let Envelope { from, to, epoch, message } = &envelope;
         tracing::trace!(target: TARGET, ?from, ?to, %epoch, message = message.name(), "in");
@@ -111,6 +111,15 @@ impl Shell {
             return known
                 .connection
                 .close(CloseCode::IDENTITY, &format!("a client cannot send as {role:?}"));
+        }
+        // The proxy does not decompress the batches, so only an unrestricted client may supply them. And
+        // every node must be able to translate them for earlier clients.
+        let log_servers = || self.machine.node().log_server_nodes();
+        if let Message::KafkaCommit(commit) = &envelope.message
+            && (known.caller.is_some()
+                || !self.peers.all_speak(log_servers(), wire::KAFKA_BATCH_PROTOCOL))
+        {
+            envelope.message = commit.request.clone().into();
         }
         if known.caller.is_some() {
             return self.authorize([(id, envelope, None)]);

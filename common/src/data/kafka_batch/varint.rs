@@ -1,7 +1,7 @@
 //! Kafka's variable-length integers. Signed ones are zigzag-encoded.
 
 #[inline]
-pub(crate) fn get_unsigned(rest: &mut &[u8]) -> Option<u64> {
+pub fn get_unsigned(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let byte = *rest.split_off_first()?;
@@ -14,12 +14,12 @@ pub(crate) fn get_unsigned(rest: &mut &[u8]) -> Option<u64> {
 }
 
 #[inline]
-pub(super) fn get(rest: &mut &[u8]) -> Option<i64> {
+pub fn get(rest: &mut &[u8]) -> Option<i64> {
     get_unsigned(rest).map(|value| (value >> 1) as i64 ^ -((value & 1) as i64))
 }
 
 #[inline]
-pub(super) fn put(out: &mut Vec<u8>, value: i64) {
+pub fn put(out: &mut Vec<u8>, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
         out.push(rest as u8 | 0x80);
@@ -28,7 +28,7 @@ pub(super) fn put(out: &mut Vec<u8>, value: i64) {
     out.push(rest as u8);
 }
 
-pub(super) const fn size(value: i64) -> usize {
+pub const fn size(value: i64) -> usize {
     (zigzag(value) | 1).ilog2() as usize / 7 + 1
 }
 

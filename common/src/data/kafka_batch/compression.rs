@@ -7,9 +7,9 @@ use bytes::Buf;
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 
 /// Java's snappy framing: this, two 4-byte versions, then blocks with a 4-byte length each.
-pub(super) const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
+pub const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// zstd's highest level uses a window of 128 MiB. Only the part that the output fills is touched.
-pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// Up to this ratio, a batch is decompressed straight into its buffer, without a window and a copy.
 const ZSTD_RATIO_USUAL: usize = 24;
 
@@ -19,7 +19,7 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// The discriminant is the number in a batch's attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Codec {
+pub enum Codec {
     Uncompressed,
     Gzip,
     Snappy,
@@ -36,16 +36,16 @@ impl Codec {
         (Self::Zstd, "zstd"),
     ];
 
-    pub(crate) fn from_number(number: u8) -> Option<Self> {
+    pub fn from_number(number: u8) -> Option<Self> {
         Some(Self::ALL.get(usize::from(number))?.0)
     }
 
     /// From a value of `compression.type`.
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Some(Self::ALL.iter().find(|known| known.1 == name)?.0)
     }
 
-    pub(super) fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {
+    pub fn compress(self, records: &[u8]) -> io::Result<Vec<u8>> {
         match self {
             Self::Uncompressed => Ok(records.to_vec()),
             Self::Gzip => {
@@ -67,11 +67,7 @@ impl Codec {
 }
 
 /// `None` if the records exceed `bytes_max`.
-pub(super) fn decompress(
-    codec: u16,
-    data: &[u8],
-    bytes_max: usize,
-) -> io::Result<Option<Cow<'_, [u8]>>> {
+pub fn decompress(codec: u16, data: &[u8], bytes_max: usize) -> io::Result<Option<Cow<'_, [u8]>>> {
     let records = match Codec::from_number(codec as u8) {
         Some(Codec::Uncompressed) => return Ok(Some(data.into())),
         Some(Codec::Gzip) => read(flate2::bufread::MultiGzDecoder::new(data), bytes_max)?,
