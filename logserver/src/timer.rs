@@ -36,10 +36,12 @@ pub(crate) enum LogTimer {
     Evict,
     /// The deadline of a waiting `FindChanges`.
     Watches,
+    /// Requests stop waiting for a deferred announcement.
+    Readers,
 }
 
 impl LogTimer {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Spares,
         Self::Pulls,
         Self::Finds,
@@ -55,6 +57,7 @@ impl LogTimer {
         Self::TrimSync,
         Self::Evict,
         Self::Watches,
+        Self::Readers,
     ];
 
     pub(crate) const fn key(self) -> Timer {

@@ -126,6 +126,10 @@ impl LogServer {
 }
 
 impl Watches {
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     pub(super) fn forget(&mut self, peer: Peer) {
         self.waiting.retain(|(from, _), _| from.peer() != peer);
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! sender      input                    module             purpose
 //! proxy       Push, Announce, Confirm  push               chain order, acknowledgements, liveness checks
+//! client      any request              readers            waits for a deferred Announce
 //! leader      Lock, Recruit, Serve     epoch              which epoch may write here
 //! leader      CatchUp                  repair::catch_up   an absent server copies missed versions
 //! leader      CatchUp                  repair::rebuild    a damaged or obsolete log discards data first
@@ -49,6 +50,7 @@ mod ids;
 mod lookup;
 mod pull;
 mod push;
+mod readers;
 mod repair;
 mod share;
 mod status;
@@ -74,6 +76,7 @@ use epoch::Epochs;
 use ids::Ids;
 use lookup::IndexLookups;
 use pull::Pulls;
+use readers::Readers;
 use repair::block::Repairs;
 use repair::copy::{Copies, CopyRequest};
 use repair::copying::{Copying, Task};
@@ -96,6 +99,7 @@ pub struct LogServer {
     scrub: Scrub,
     lookups: IndexLookups,
     pulls: Pulls,
+    readers: Readers,
     watches: Watches,
     trims: Trims,
     ids: Ids,
@@ -118,6 +122,7 @@ impl LogServer {
             scrub: Scrub::default(),
             lookups: IndexLookups::default(),
             pulls: Pulls::default(),
+            readers: Readers::default(),
             watches: Watches::default(),
             trims: Trims::default(),
             ids: Ids::default(),
@@ -147,6 +152,9 @@ impl LogServer {
 
     fn handle_event(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
+            Event::Message { from, epoch, message } if request_of(&message).is_some() => {
+                self.handle_reader(cx, from, epoch, message)
+            }
             Event::Message { from, epoch, message } => {
                 self.handle_message(cx, from, epoch, message)
             }
@@ -159,6 +167,7 @@ impl LogServer {
             Event::Register(_) => {}
             Event::PeerDown(peer) => {
                 self.pulls.forget(peer);
+                self.readers.forget(peer);
                 self.watches.forget(peer);
                 self.lookups.forget(peer);
                 self.ids.forget_asker(peer);
@@ -191,6 +200,7 @@ impl LogServer {
                 self.handle_news_timer(cx);
             }
             LogTimer::Watches => self.serve_watches(cx, ..),
+            LogTimer::Readers => self.readers.stop_waiting(),
             LogTimer::Ahead => self.handle_ahead_timer(cx),
             LogTimer::Reload => self.handle_reload_timer(cx),
             LogTimer::Evict => self.handle_evict_timer(cx),
@@ -201,6 +211,7 @@ impl LogServer {
     fn with_progress(&mut self, cx: &mut Cx<'_>, handle: impl FnOnce(&mut Self, &mut Cx<'_>)) {
         let before = (self.log.served_limit(), self.log.known_committed());
         handle(self, cx);
+        self.release_readers(cx);
         if self.log.is_open()
             && let Some((leader, epoch, lock)) = self.epochs.take_early_lock()
         {

@@ -9,7 +9,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use common::message::{Announce, Confirm, Confirmed, Durable, Push, PushAck};
+use common::message::{
+    Announce, Confirm, Confirmed, Durable, DurableWithoutReaders, Push, PushAck,
+};
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Offer, Offset, Payload, RequestId, Role,
     StreamId, Version,
@@ -152,13 +154,22 @@ impl LogServer {
             return;
         }
         let before = core::mem::replace(&mut generation.announced, durable);
+        // An announcement within the node costs nothing.
+        let is_local = generation.pushers.keys().all(|proxy| proxy.node == cx.me.node);
+        let may_defer = !is_local && self.allow_deferral(cx.now, durable);
+        let generation = self.epochs.generation().expect("it was just used");
         for (proxy, pusher) in &generation.pushers {
             let fresh = (core::ops::Bound::Excluded(before), core::ops::Bound::Included(durable));
             let acks = pusher
                 .bases
                 .range(fresh)
                 .map(|(version, bases)| PushAck { version: *version, base_offsets: bases.clone() });
-            cx.send(*proxy, epoch, Durable { durable, acks: acks.collect(), state });
+            let message = Durable { durable, acks: acks.collect(), state };
+            if may_defer {
+                cx.send(*proxy, epoch, DurableWithoutReaders(message));
+            } else {
+                cx.send(*proxy, epoch, message);
+            }
         }
         // With one log server, a durable version is committed. Consumers need not wait for a proxy (I11).
         if generation.is_alone() || cx.has_bug(InjectedBug::ClaimOwnDurable) {
@@ -166,7 +177,7 @@ impl LogServer {
         }
     }
 
-    /// Tells every proxy of the epoch that the log's state has changed.
+    /// Tells every proxy of the epoch the log's state, and that it must not defer its announcement.
     pub(super) fn announce_state(&self, cx: &mut Cx<'_>) {
         let Some(generation) = self.epochs.generation() else { return };
         let epoch = generation.epoch();

@@ -37,6 +37,8 @@ pub(crate) fn leader() -> Endpoint {
 
 pub(crate) struct Rig {
     pub(crate) server: LogServer,
+    /// The scripted proxy does not respond, so by default a client's request does not wait for it.
+    pub(crate) awaits_announce: bool,
     pub(crate) disk: MemoryDisk,
     pub(crate) knobs: Knobs,
     pub(crate) prng: Prng,
@@ -81,6 +83,7 @@ impl Rig {
             other: Some(endpoint(2, Role::LogServer)),
             timers: BTreeMap::new(),
             pulls: 0,
+            awaits_announce: false,
         };
         rig.run(|server, cx| server.open(cx));
         rig
@@ -152,6 +155,9 @@ impl Rig {
     }
 
     pub(crate) fn send(&mut self, from: Endpoint, epoch: u64, message: impl Into<Message>) {
+        if from.role == Role::Client && !self.awaits_announce {
+            self.event(Event::Timer(LogTimer::Readers.key()));
+        }
         self.event(Event::Message { from, epoch: Epoch(epoch), message: message.into() });
     }
 
@@ -298,6 +304,7 @@ impl Rig {
     pub(crate) fn durables(&mut self) -> Vec<Durable> {
         self.take_sent(|message| match message {
             Message::Durable(durable) => Some(durable),
+            Message::DurableWithoutReaders(full) => Some(full.0),
             _ => None,
         })
     }

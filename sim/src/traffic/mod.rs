@@ -255,8 +255,8 @@ mod tests {
                 Volume::total(of.between_nodes.values()).messages - heartbeats
             };
 
-            // Push, Durable and Announce for each remote log server.
-            assert_near(messages(one), one.calls, 3 * remote);
+            // Push and Durable for each remote log server. The next push announces the version.
+            assert_near(messages(one), one.calls, 2 * remote);
             // Confirm and Confirmed.
             assert_near(messages(read), read.calls, 2 * remote);
             let beats = IDLE_MS / Knobs::default().leader_beat_ms;

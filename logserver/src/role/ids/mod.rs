@@ -84,6 +84,10 @@ pub(super) struct Ids {
 }
 
 impl Ids {
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.known.len()
     }

@@ -199,6 +199,13 @@ impl Pulls {
         self.expected.iter().take_while(move |(version, _)| *version <= limit)
     }
 
+    /// Whether a waiting pull wants a watermark, or has a block through `version` that is not visible yet.
+    pub(super) fn awaits(&self, version: Version) -> bool {
+        let streams = self.newly_visible(version).flat_map(|(_, streams)| streams);
+        let mut pulls = streams.flat_map(|stream| self.entered.of(*stream));
+        !self.wants.is_empty() || pulls.any(|id| self.waiting.contains_key(&id))
+    }
+
     /// Records the log's last version when it is opened.
     pub(super) const fn begin_life(&mut self, last: Version) {
         self.unexpected = last;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::disk::{File, PAGE_BYTES};
-use common::message::{Announce, Message, Trim};
+use common::message::{Announce, DurableWithoutReaders, Message, Trim};
 use common::{Code, Note, Offset, Prng, RequestId, SegmentId, StreamId, Version};
 
 use crate::Standing;
@@ -182,7 +182,8 @@ impl Run {
     fn hear(&mut self) {
         for (_, _, message) in core::mem::take(&mut self.rig.sent) {
             match message {
-                Message::Durable(durable) => {
+                Message::Durable(durable)
+                | Message::DurableWithoutReaders(DurableWithoutReaders(durable)) => {
                     assert!(durable.durable.0 >= self.model.announced);
                     self.model.announced = durable.durable.0;
                 }

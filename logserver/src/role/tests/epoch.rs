@@ -35,7 +35,12 @@ fn a_lock_covers_everything_accepted_and_ends_the_epoch() {
     assert!(rig.marks.contains(&Mark::PushLocked));
     rig.settle();
     let answers = core::mem::take(&mut rig.sent);
-    assert!(!answers.iter().any(|(_, _, m)| matches!(m, Message::Durable(_))), "I8: {answers:?}");
+    assert!(
+        !answers
+            .iter()
+            .any(|(_, _, m)| matches!(m, Message::Durable(_) | Message::DurableWithoutReaders(_))),
+        "I8: {answers:?}"
+    );
     rig.sent = answers;
     let expected = Locked { durable: Version(20), known_committed: Version(0) };
     assert_eq!(locked(&mut rig), [expected]);

@@ -12,6 +12,7 @@ mod on_disk;
 mod pull;
 mod push;
 mod quiet;
+mod readers;
 mod rebuild;
 mod repair;
 mod scrub;
