@@ -10,6 +10,8 @@
 //!
 //! A removed broker loses its partitions and groups at once, but stays in Metadata as long as on Kafka.
 //! librdkafka can hang when a coordinator that it waits for vanishes from the list.
+//!
+//! A row from before a restore is never listed: it may lead to the original cluster.
 
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -99,7 +101,9 @@ impl Gateway {
     /// can read and delete.
     pub(crate) fn brokers(&self) -> Brokers {
         let state = self.store.state();
-        let rows = state.brokers.iter().map(|(id, stored)| (*id, stored.row.clone()));
+        let rows =
+            state.brokers.iter().filter(|(_, of)| !state.is_before_fork(of.position.version));
+        let rows = rows.map(|(id, stored)| (*id, stored.row.clone()));
         let rows = rows.filter(|_| !self.is_disk_full.get());
         Brokers(rows.chain([(self.config.broker_id, self.address())]).collect())
     }
@@ -114,7 +118,9 @@ impl Gateway {
             .iter()
             .filter(|(id, _)| now.since(noticed[id].1) < self.config.tick * LISTED_TICKS);
         recent
-            .filter_map(|(id, (_, row))| Some((*id, row.clone()?)))
+            .filter_map(|(id, (_, row))| Some((*id, row.as_ref()?)))
+            .filter(|(_, (written, _))| !state.is_before_fork(*written))
+            .map(|(id, (_, row))| (id, row.clone()))
             .chain(self.brokers().0)
             .collect()
     }
@@ -175,10 +181,14 @@ impl Gateway {
         Ok(())
     }
 
-    /// Whether this gateway's row is missing, wrong, or older than a probe.
+    /// Whether this gateway's row is missing, wrong, or older than a probe or a restore.
     fn owes_heartbeat(&self, state: &State) -> bool {
         let own = state.brokers.get(&self.config.broker_id);
-        own.is_none_or(|own| own.row != self.address() || Some(own.position) < state.last_probe)
+        own.is_none_or(|own| {
+            own.row != self.address()
+                || Some(own.position) < state.last_probe
+                || state.is_before_fork(own.position.version)
+        })
     }
 
     fn address(&self) -> BrokerRow {

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
     CreateAclsRequest, DescribeLogDirsRequest, DescribeTopicPartitionsRequest, ListOffsetsRequest,
     OffsetFetchRequest,
 };
-use tests::{Cluster, Roles, SMALL_FILES, free_address};
+use tests::{Cluster, Node, Roles, SMALL_FILES, free_address, millrace};
 
 use crate::kafka::wire::{Wire, batch};
 use crate::kafka::{metadata, start, stored_bytes, wait_until};
@@ -105,6 +105,24 @@ fn in_an_outage_offset_fetch_gets_a_code_that_old_clients_retry() {
     (2..=3).for_each(|id| cluster.freeze(id));
     let fetched = wire.call(&message!(OffsetFetchRequest { group_id: string("g") }));
     assert_eq!(fetched.error_code, Kafka::CoordinatorLoadInProgress.code());
+}
+
+#[test]
+fn a_restored_node_names_no_broker_of_the_original_cluster() {
+    let (directory, cluster, mut original) = start_cluster();
+    let broker_count = |wire: &mut Wire| {
+        wire.call(&kafka_protocol::messages::MetadataRequest::default()).brokers.len()
+    };
+    wait_until(|| broker_count(&mut original) == 3);
+    let [backups, restored] = ["backups", "restored"].map(|name| directory.path().join(name));
+    let backups = backups.to_str().unwrap();
+    let _ = cluster.cli(&["backup", backups]).with_code(0);
+    let _ = millrace(&["restore", backups, "--dir", restored.to_str().unwrap()]).with_code(0);
+    let node = Node::start(&restored, &[SMALL_FILES, &["--kafka", "127.0.0.1:0"]].concat());
+    let mut wire = Wire::connect(&node);
+    assert_eq!(broker_count(&mut wire), 1);
+    wait_until(|| node.stderr().contains("removed a Kafka broker"));
+    assert_eq!(broker_count(&mut wire), 1);
 }
 
 fn start_cluster() -> (tempfile::TempDir, Cluster, Wire) {

@@ -178,8 +178,7 @@ impl State {
     /// lost, so they must join again and resume at the stored offsets.
     pub(super) fn has_abandoned_members(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|stored| {
-            stored.row.phase != Phase::Empty
-                && self.catalog.forks().any(|fork| stored.position.version < fork.version)
+            stored.row.phase != Phase::Empty && self.is_before_fork(stored.position.version)
         })
     }
 

@@ -66,8 +66,8 @@ pub(crate) struct State {
     reserve_used_bytes: u64,
     /// The ids of unfinished transactions. Flink leaves a finished one behind at each checkpoint.
     unfinished: BTreeSet<String>,
-    /// The version that last removed each broker, and its row until then.
-    pub(crate) removals: BTreeMap<i32, (Version, Option<BrokerRow>)>,
+    /// The version that last removed each broker, and its row until then with the version of that.
+    pub(crate) removals: BTreeMap<i32, (Version, Option<(Version, BrokerRow)>)>,
     /// Removals through this version are unknown, because the state began with a snapshot.
     snapshot_through: Version,
     /// The latest heartbeat to which all brokers must reply.
@@ -85,6 +85,11 @@ pub(crate) struct Stored<R> {
 }
 
 impl State {
+    /// Whether a restore or salvage has followed this version.
+    pub(crate) fn is_before_fork(&self, version: Version) -> bool {
+        self.catalog.forks().any(|fork| version < fork.version)
+    }
+
     pub(crate) fn age_of<R>(&self, stored: &Stored<R>, now: WallTime) -> Duration {
         common::ages::elapsed((stored.position.version, stored.commit_time), (self.through, now))
     }
@@ -146,8 +151,13 @@ impl State {
     fn apply_broker(&mut self, run: &RecordRun, record: &RecordRef<'_>) -> Option<()> {
         let id = postcard::from_bytes(&record.key[1..]).ok()?;
         if record.op == Op::Delete {
-            self.removals
-                .insert(id, (run.position.version, self.brokers.get(&id).map(|of| of.row.clone())));
+            self.removals.insert(
+                id,
+                (
+                    run.position.version,
+                    self.brokers.get(&id).map(|of| (of.position.version, of.row.clone())),
+                ),
+            );
         }
         apply(&mut self.brokers, &mut self.usage, run, record)?;
         if let Some(Stored { row, .. }) = self.brokers.get_mut(&id) {
