@@ -118,7 +118,8 @@ fn a_restored_node_names_no_broker_of_the_original_cluster() {
     let backups = backups.to_str().unwrap();
     let _ = cluster.cli(&["backup", backups]).with_code(0);
     let _ = millrace(&["restore", backups, "--dir", restored.to_str().unwrap()]).with_code(0);
-    let node = Node::start(&restored, &[SMALL_FILES, &["--kafka", "127.0.0.1:0"]].concat());
+    let options = [SMALL_FILES, &["--kafka", "127.0.0.1:0", "--log", "info"]].concat();
+    let node = Node::start(&restored, &options);
     let mut wire = Wire::connect(&node);
     assert_eq!(broker_count(&mut wire), 1);
     wait_until(|| node.stderr().contains("removed a Kafka broker"));
