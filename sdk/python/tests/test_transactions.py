@@ -24,13 +24,13 @@ def test_reads_see_committed_rows_under_own_writes(db, table):
         tx.put(table, "é", bytearray(b"4"))
         assert [tx.get(table, key) for key in ("", "a", "b")] == [b"", binary, None]
         assert tx.get_many(table, iter(["é", b"b", "a"])) == [b"4", None, binary]
-        with pytest.raises(TypeError):
-            tx.get_many(table, "ab")
         return tx.scan(table)
 
     expected = [(b"", b""), (b"a", binary), ("é".encode(), b"4"), (b"\xff", b"3")]
     assert db.run(change) == db.run(lambda tx: tx.scan(table)) == expected
     assert table.memory_bytes > len(binary)
+    with pytest.raises(TypeError):
+        db.run(lambda tx: tx.get_many(table, "ab"))
 
 
 @pytest.mark.parametrize(
