@@ -1,4 +1,4 @@
-//! The UDP socket of an endpoint. It differs from quinn's own in two ways.
+//! The UDP socket of an endpoint. It differs from quinn's own in three ways.
 //!
 //! ```text
 //!  readable --> recvmmsg fills every buffer --> call it again
@@ -7,40 +7,61 @@
 //!
 //! * **It does not read a drained socket.** With few packets in flight, every second call would find nothing,
 //!   on both sides of a commit. That costs 4 % of the latency of a single commit.
+//! * **It polls for room only while the send buffer is full.** The kernel reports room after every packet that
+//!   leaves, and each report would cost the thread a wake-up.
 //! * **Its buffers are small.** Quinn reserves room for 64 of the largest packets in each of its 32 buffers,
 //!   because the kernel may coalesce packets of one sender. But packets of the loopback's size are never
 //!   coalesced, and smaller ones only up to that size. So 2 MiB suffice, where quinn would take 128 MiB.
 
-use std::fmt;
+use core::time::Duration;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
 
 /// Bytes of a received datagram, and of all that the kernel joins into one: no IP packet has more.
 pub(super) const RECEIVED_BYTES_MAX: u16 = 65_527;
+
+/// How long a sender waits if it cannot poll for room.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Whether one call receives all there is, if there is room. Other systems receive one packet a call.
 const TAKES_ALL: bool = cfg!(any(target_os = "linux", target_os = "android"));
 
 #[derive(Debug)]
 struct Socket {
-    inner: tokio::net::UdpSocket,
+    /// Registered for reading alone.
+    inner: AsyncFd<UdpSocket>,
     state: UdpSocketState,
+    /// A send has found no room, and none was reported since.
+    is_full: AtomicBool,
+    /// A second descriptor, which one waiting connection at a time registers for writing.
+    writer: Mutex<UdpSocket>,
 }
 
 /// The socket as quinn takes it. It must not block. To be called within a tokio runtime.
 pub(in crate::transport) fn wrap(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    let state = UdpSocketState::new((&socket).into())?;
-    Ok(Arc::new(Socket { inner: tokio::net::UdpSocket::from_std(socket)?, state }))
+    Ok(Arc::new(Socket::new(socket)?))
 }
 
 impl Socket {
+    fn new(socket: UdpSocket) -> io::Result<Self> {
+        let state = UdpSocketState::new((&socket).into())?;
+        let writer = Mutex::new(socket.try_clone()?);
+        let inner = register(socket, Interest::READABLE)?;
+        Ok(Self { inner, state, is_full: false.into(), writer })
+    }
+
     /// Receives what there is, up to the number of buffers.
     fn try_receive(
         &self,
@@ -48,8 +69,8 @@ impl Socket {
         meta: &mut [RecvMeta],
     ) -> io::Result<usize> {
         let mut last_packets = None;
-        let received = self.inner.try_io(Interest::READABLE, || {
-            let count = self.state.recv((&self.inner).into(), buffers, meta)?;
+        let received = self.inner.try_io(Interest::READABLE, |socket| {
+            let count = self.state.recv(socket.into(), buffers, meta)?;
             if count == buffers.len() || !TAKES_ALL {
                 return Ok(count);
             }
@@ -60,9 +81,20 @@ impl Socket {
         last_packets.map_or(received, Ok)
     }
 
-    /// Whether the send buffer had room when the system last told of it.
     fn has_room(&self) -> bool {
-        self.inner.try_io(Interest::WRITABLE, || Ok(())).is_ok()
+        !self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// It must not fail: quinn would stop the connection without closing it.
+    async fn wait_for_room(self: Arc<Self>) {
+        let writer = self.writer.lock().await;
+        if !self.has_room() {
+            match register(writer.as_fd(), Interest::WRITABLE) {
+                Ok(registered) => drop(registered.writable().await),
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+            self.is_full.store(false, Ordering::Relaxed);
+        }
     }
 }
 
@@ -72,8 +104,9 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let send = || self.state.send((&self.inner).into(), transmit);
-        self.inner.try_io(Interest::WRITABLE, send)
+        // It reports no error other than a full buffer.
+        let sent = self.state.send(self.inner.get_ref().into(), transmit);
+        sent.inspect_err(|_| self.is_full.store(true, Ordering::Relaxed))
     }
 
     fn poll_recv(
@@ -83,7 +116,7 @@ impl AsyncUdpSocket for Socket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.inner.poll_recv_ready(cx))?;
+            ready!(self.inner.poll_read_ready(cx))?.retain_ready();
             // An error is one packet's, like a peer's "port unreachable", and has been taken with it.
             if let Ok(count) = self.try_receive(buffers, meta) {
                 return Poll::Ready(Ok(count));
@@ -92,7 +125,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.local_addr()
+        self.inner.get_ref().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -108,12 +141,21 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-type Waiting = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
+/// Tokio's own UDP socket is always registered for both directions.
+#[expect(
+    deprecated,
+    reason = "it is unsound only if the descriptor is closed or replaced meanwhile"
+)]
+fn register<T: AsFd + AsRawFd>(socket: T, interest: Interest) -> io::Result<AsyncFd<T>> {
+    AsyncFd::with_interest(socket, interest)
+}
 
 /// How one connection waits for room in the send buffer.
+#[derive(Debug)]
 struct RoomPoller {
     socket: Arc<Socket>,
-    waiting: Option<Waiting>,
+    /// A task, because a connection that has ended is not polled again, and would keep the lock.
+    waiting: Option<JoinHandle<()>>,
 }
 
 impl UdpPoller for RoomPoller {
@@ -123,30 +165,15 @@ impl UdpPoller for RoomPoller {
             return Poll::Ready(Ok(()));
         }
         let Self { socket, waiting } = &mut *self;
-        let writable = || {
-            let socket = Arc::clone(socket);
-            Box::pin(async move { socket.inner.writable().await }) as Waiting
-        };
-        let outcome = ready!(waiting.get_or_insert_with(writable).as_mut().poll(cx));
+        let writable = || tokio::spawn(Arc::clone(socket).wait_for_room());
+        let outcome = ready!(Pin::new(waiting.get_or_insert_with(writable)).poll(cx));
         self.waiting = None;
-        Poll::Ready(outcome)
-    }
-}
-
-impl fmt::Debug for RoomPoller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { socket, waiting } = self;
-        let is_waiting = waiting.is_some();
-        f.debug_struct("RoomPoller")
-            .field("socket", socket)
-            .field("is_waiting", &is_waiting)
-            .finish()
+        Poll::Ready(Ok(outcome?))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use core::time::Duration;
     use std::future::poll_fn;
 
     use super::super::tuning;
@@ -188,6 +215,23 @@ mod tests {
                 received.extend(receive(&socket).await);
             }
             assert_eq!(received, packets);
+        }
+    }
+
+    #[tokio::test]
+    async fn room_wakes_a_connection_although_an_earlier_one_has_stopped_polling() {
+        let socket = tuning::socket(([127, 0, 0, 1], 0).into()).and_then(Socket::new);
+        let socket = Arc::new(socket.unwrap());
+        for _ in 0..2 {
+            socket.is_full.store(true, Ordering::Relaxed);
+            let mut pollers = [(); 2].map(|()| Arc::clone(&socket).create_io_poller());
+            for poller in &mut pollers {
+                let cx = &mut Context::from_waker(std::task::Waker::noop());
+                assert!(poller.as_mut().poll_writable(cx).is_pending());
+            }
+            let room = poll_fn(|cx| pollers[1].as_mut().poll_writable(cx));
+            tokio::time::timeout(Duration::from_secs(60), room).await.unwrap().unwrap();
+            assert!(socket.has_room());
         }
     }
 
