@@ -57,6 +57,23 @@ async fn every_lane_echoes_thousands_of_frames_in_order_and_a_large_one() {
 }
 
 #[tokio::test]
+async fn the_routed_settings_find_jumbo_frames() {
+    let certificates = Certificates::new();
+    let server = Side::server(&certificates, Options::default());
+    let dialing = settings::Dialing::new(&certificates.client()).unwrap();
+    // This address only selects the settings.
+    let routed = dialing.config(&Options::default(), ([192, 0, 2, 1], 1).into());
+    let client = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+    let connecting = client.connect_with(routed, server.address().parse().unwrap(), "localhost");
+    let connection = connecting.unwrap().await.unwrap();
+    // The server closes it soon, because it opens no lanes.
+    while connection.stats().path.current_mtu < 6000 {
+        assert_eq!(connection.close_reason(), None, "{:?}", connection.stats().path);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[tokio::test]
 async fn frames_queued_together_leave_in_one_write() {
     const FRAMES: usize = 4000;
     let certificates = Certificates::new();

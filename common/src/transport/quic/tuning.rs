@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!               loopback                       routed
-//!  MTU          65400 from the start           1200, then discovery up to 1452
-//!  first window 4 MiB                          quinn's
+//!  MTU          65400 from the start           1200, then discovery up to 6500
+//!  first window 4 MiB                          26000
 //!  packets      1 per call                     10 per call (GSO)
 //! ```
 
@@ -34,11 +34,14 @@ const LOOPBACK_MTU: u16 = if cfg!(target_os = "linux") { 65_400 } else { 16_000 
 /// Over it the kernel refuses the call, quinn sees losses and falls back to the smallest MTU.
 const _: () = assert!(LOOPBACK_MTU as u32 <= LOOPBACK_DEVICE_MTU - HEADERS_BYTES);
 
-/// An Ethernet packet less IPv6 and UDP headers.
-const ROUTED_MTU: u16 = 1452;
+/// For networks with jumbo frames. Quinn gives the kernel ten packets in one call, which takes 64 KiB.
+const ROUTED_MTU: u16 = 6500;
+const _: () = assert!(10 * ROUTED_MTU as u32 <= u16::MAX as u32 - HEADERS_BYTES);
 /// What every QUIC path must carry. A tunnel drops larger first packets, which costs a timeout.
 const ROUTED_INITIAL_MTU: u16 = 1200;
 
+/// Quinn's own would hold only one of the largest packets.
+const ROUTED_INITIAL_WINDOW_BYTES: u64 = 4 * ROUTED_MTU as u64;
 const LOOPBACK_INITIAL_WINDOW_BYTES: u64 = 4 << 20;
 /// A first window below the first packets stops the handshake for ever.
 const _: () = assert!(LOOPBACK_INITIAL_WINDOW_BYTES >= 10 * LOOPBACK_MTU as u64);
@@ -62,6 +65,9 @@ const ACK_PACKETS: u32 = 10;
 /// The same on loopback. A socket's buffer may hold six packets and no more (`net.core.rmem_max` 212992, the
 /// kernel's default): a sender who waits for an acknowledgement of ten gets 40 MB/s.
 const LOOPBACK_ACK_PACKETS: u32 = 2;
+/// A window below [`ACK_PACKETS`], as on a new connection or after losses, waits this long each time it is
+/// full. QUIC's default is 25 ms.
+const ROUTED_ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// The first guess of the round trip: three of it are waited before a lost first packet is sent
 /// again.
@@ -118,6 +124,9 @@ pub(in crate::transport) fn transport(options: &Options, loopback: bool) -> Arc<
     let mut congestion = CubicConfig::default();
     if loopback {
         congestion.initial_window(LOOPBACK_INITIAL_WINDOW_BYTES);
+    } else {
+        congestion.initial_window(ROUTED_INITIAL_WINDOW_BYTES);
+        acks.max_ack_delay(Some(ROUTED_ACK_DELAY_MAX));
     }
     let idle = IdleTimeout::try_from(options.idle).unwrap_or(IdleTimeout::from(VarInt::MAX));
 
