@@ -246,12 +246,22 @@ impl Session {
     }
 
     pub(super) fn handle_commit_alarm(&mut self, cx: &mut Cx<'_>, key: Key) {
+        let is_serving = self.is_serving();
         let Some(commit) = self.commits.get_mut(&key) else { return };
         if commit.cannot_have_committed() {
             if commit.deadline <= cx.now {
                 let ms = cx.knobs.client_timeout_ms;
-                let detail =
-                    format!("no proxy accepted the transaction within client_timeout_ms ({ms})");
+                let awaited = match commit.phase {
+                    _ if !is_serving => "a connection to a proxy",
+                    Phase::Version => "a read version",
+                    Phase::Check => "the lookup of its id",
+                    _ if commit.attempts > 0 => "another attempt",
+                    _ => "earlier commits",
+                };
+                let detail = format!(
+                    "no proxy accepted the transaction within client_timeout_ms ({ms}); it waited \
+                    for {awaited}"
+                );
                 let refusal = self.cluster.explain(Refusal::new(Code::TimedOut, detail));
                 return self.finish_commit(cx, key, Err(refusal.into()));
             }

@@ -31,6 +31,8 @@ const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
 
 /// The pause before trying the next node, after one has responded that it is not the leader.
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
+/// Another proxy is asked for a read version after `client_timeout_ms` divided by this.
+const PROXY_SILENCE_DIVISOR: u32 = 4;
 /// A lookup or a trim gives up after so many replies of damaged replicas.
 pub(super) const DAMAGED_REPLIES_MAX: u32 = 8;
 
@@ -238,6 +240,13 @@ impl Session {
         // Any node's response to a lookup will do, so a retransmission goes to the next one.
         if request.target.is_some() && request.ask.is_lookup() {
             request.rotation = request.rotation.wrapping_add(1);
+        }
+        // So will any proxy's read version, and the call would end before this request's timeout.
+        let silence_max = Duration::from_millis(cx.knobs.client_timeout_ms) / PROXY_SILENCE_DIVISOR;
+        if let (Ask::ReadVersion, Some(proxy)) = (&request.ask, request.target)
+            && cx.now.since(request.first_sent) >= silence_max
+        {
+            self.suspect(proxy);
         }
         self.ready.insert(Item::Request(key));
     }

@@ -93,6 +93,8 @@ pub(super) struct Fake {
     late: VecDeque<(Time, Envelope)>,
     /// The next message of each of these names is lost.
     pub(super) lose: Vec<&'static str>,
+    /// It stays connected and in the view, but receives nothing.
+    pub(super) stalled: Option<Role>,
     /// Damages the next block that is pulled, or skips a version.
     pub(super) flip: u32,
     pub(super) skip: bool,
@@ -155,6 +157,7 @@ impl Fake {
             late_name: "CommitReply",
             late: VecDeque::new(),
             lose: Vec::new(),
+            stalled: None,
             flip: 0,
             skip: false,
             rot: 0,
@@ -367,7 +370,9 @@ impl Fake {
         let envelope = self.network.remove(place);
         self.now = Time(self.now.0 + 100_000);
         let named = self.lose.iter().position(|name| *name == envelope.message.name());
-        if named.map(|place| self.lose.remove(place)).is_some() {
+        if named.map(|place| self.lose.remove(place)).is_some()
+            || self.stalled == Some(envelope.to.role)
+        {
             return true;
         }
         if !self.late_by.is_zero() && envelope.message.name() == self.late_name {

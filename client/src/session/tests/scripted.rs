@@ -689,6 +689,17 @@ fn read_versions_do_not_go_back_with_the_proxys() {
 }
 
 #[test]
+fn an_append_gets_its_read_version_although_one_proxy_has_stalled() {
+    for index in 0..3 {
+        let mut fake = Fake::connected(18);
+        fake.stalled = Some(common::Role::Proxy(index));
+        commit(&mut fake, 1, line());
+        let result = fake.answer(1).result;
+        assert!(matches!(result, Ok(Answer::Committed(_))), "proxy {index}: {result:?}");
+    }
+}
+
+#[test]
 fn a_read_version_is_asked_for_anew_in_a_new_epoch() {
     let mut fake = Fake::connected(18);
     fake.withhold();
