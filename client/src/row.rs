@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use common::record::{Op, Record};
+use common::record::{Op, Record, RecordRef};
 use serde_json::value::RawValue;
 
 /// Header of an append: `I`, `U`, `D` or `T` for insert, update, delete or truncate.
@@ -37,6 +37,17 @@ pub fn is_truncate(record: &Record) -> bool {
 #[must_use]
 pub fn is_partial(record: &Record) -> bool {
     header(record, PARTIAL.0).is_some_and(|value| value == PARTIAL.1)
+}
+
+/// [`is_partial`] for a put that is still encoded.
+#[doc(hidden)]
+#[must_use]
+pub fn is_partial_put(record: &RecordRef<'_>) -> bool {
+    record.op == Op::Put && encoded_header(record, PARTIAL.0) == Some(PARTIAL.1.as_bytes())
+}
+
+pub(crate) fn encoded_header<'a>(record: &RecordRef<'a>, name: &str) -> Option<&'a [u8]> {
+    record.headers().find(|(found, _)| *found == name.as_bytes()).map(|(_, value)| value)
 }
 
 /// The value that a partial put leaves. `deleted` is the key and value that the preceding record deleted,

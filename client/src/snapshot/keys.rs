@@ -90,14 +90,12 @@ impl KeyMap {
     }
 
     fn insert(&mut self, offset: Offset, record: &RecordRef<'_>) {
-        let header =
-            |name: &str| Some(record.headers().find(|found| found.0 == name.as_bytes())?.1);
         match record.op {
             Op::Append => {}
-            Op::Put if header(row::PARTIAL.0) == Some(row::PARTIAL.1.as_bytes()) => {
+            Op::Put if row::is_partial_put(record) => {
                 self.has_obsolete |= self.covers(record.key);
-                if let Some(old) =
-                    header(row::OLD_KEY).and_then(|key| self.needed_from.get_mut(key))
+                if let Some(old) = row::encoded_header(record, row::OLD_KEY)
+                    .and_then(|key| self.needed_from.get_mut(key))
                 {
                     *old = None;
                 }
@@ -111,6 +109,9 @@ impl KeyMap {
     }
 
     fn covers(&self, key: &[u8]) -> bool {
+        if self.begin == 0 && self.end.is_none() {
+            return true;
+        }
         let hash = xxh3_64(key);
         hash >= self.begin && self.end.is_none_or(|end| hash < end)
     }

@@ -72,8 +72,7 @@ impl Partitions {
             return Ok(());
         }
         let header = |name: &str| record.headers().find(|found| found.0 == name.as_bytes());
-        let partial = header(row::PARTIAL.0)
-            .filter(|(_, value)| record.op == Op::Put && *value == row::PARTIAL.1.as_bytes());
+        let partial = header(row::PARTIAL.0).filter(|_| row::is_partial_put(record));
         let old_key = partial.and(header(row::OLD_KEY));
         let headers = Vec::from_iter(partial.into_iter().chain(old_key));
         for key in old_key.map(|(_, key)| key).into_iter().chain([record.key]) {

@@ -22,9 +22,9 @@ const DOUBLINGS_MAX: u32 = 9;
 /// See [`TableCompactor::lag_max`].
 const LAG_UNIT_BYTES: u64 = 16 << 20;
 const LAG_FACTOR_MAX: u64 = 24;
-/// Until the trim has caught up with a snapshot of this size, the next one needs so many times its bytes. An
-/// earlier one would free little space, and clients read such a busy table from the nodes.
+/// A table is busy if its snapshot is larger than this, and too recent to trim the stream up to it.
 const BUSY_BYTES_MIN: u64 = 4 << 20;
+/// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
 const BUSY_FACTOR: u64 = 8;
 
 /// Settings, and what is known of each table.
@@ -163,9 +163,7 @@ impl Progress {
     ) -> Result<(), Error> {
         let table = state.stream;
         let is_due = |snapshot: &Snapshot| {
-            let is_busy =
-                snapshot.bytes > BUSY_BYTES_MIN && snapshot.through > settings.trim_through;
-            let dirty_bytes_max = snapshot.bytes * if is_busy { BUSY_FACTOR } else { 1 };
+            let dirty_bytes_max = dirty_bytes_max(snapshot, settings.trim_through);
             bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(dirty_bytes_max)
                 || (snapshot.through < self.overdue && snapshot.end_offset < state.next_offset)
         };
@@ -191,4 +189,19 @@ impl Progress {
         self.failures = 0;
         Ok(())
     }
+}
+
+/// The bytes after a snapshot that make the next one due.
+fn dirty_bytes_max(snapshot: &Snapshot, trim_through: Version) -> u64 {
+    let is_busy = snapshot.bytes > BUSY_BYTES_MIN && snapshot.through > trim_through;
+    snapshot.bytes * if is_busy { BUSY_FACTOR } else { 1 }
+}
+
+#[test]
+fn only_a_large_snapshot_that_frees_nothing_yet_delays_the_next() {
+    let mebibytes = [(4, 9), (5, 9), (5, 10)].map(|(size, trim_through)| {
+        let snapshot = Snapshot { bytes: size << 20, through: Version(10), ..Snapshot::default() };
+        dirty_bytes_max(&snapshot, Version(trim_through)) >> 20
+    });
+    assert_eq!(mebibytes, [4, 40, 5]);
 }

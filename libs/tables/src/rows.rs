@@ -104,9 +104,7 @@ impl VersionedRows {
                 let detail = format!("nodes serve only keys below {BOUND_BYTES_MAX} bytes");
                 return Err(Error::new(Code::Unsupported, detail));
             }
-            let may_be_partial = record.op == Op::Put && record.headers().next().is_some();
-            let partial =
-                may_be_partial.then(|| record.share(&run.encoded)).filter(row::is_partial);
+            let partial = row::is_partial_put(&record).then(|| record.share(&run.encoded));
             let deleted = match self.pending_delete.clone().filter(|_| partial.is_some()) {
                 Some((key, ..)) => self.current(&key)?.map(|value| (key, value)),
                 None => None,
@@ -149,8 +147,9 @@ impl VersionedRows {
         self.is_in_snapshot = false;
     }
 
-    /// Moves changes to the engine in bulk: those that arrived before a time, if one is given, and the older
-    /// half of twice `kept_bytes`. Returns whether there is room for more. Call it between versions.
+    /// Moves the oldest changes to the engine, until the rest is newer than `arrived_before` and fits
+    /// `kept_bytes`. Without a time, it first lets twice those bytes gather. Returns whether there is room
+    /// for more. Call it between versions.
     pub(crate) fn store(
         &mut self,
         arrived_before: Option<Duration>,
