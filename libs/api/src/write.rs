@@ -1,5 +1,6 @@
 //! Append, Transact and Commit.
 
+use core::mem::take;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,14 @@ const OFFSETS_WAIT: Duration = Duration::from_secs(3);
 
 /// An outcome, with its position if an earlier call has stored it.
 type Decided = (WriteResponse, Option<Position>);
+
+/// The version at which a call's first attempt reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstRead {
+    Latest,
+    /// It needs no round trip. The resolvers prove the reads current, so only a commit counts (I4).
+    LastCommit,
+}
 
 #[derive(Clone, Copy)]
 struct Changes<'a>(&'a [Write], &'a [Event]);
@@ -46,11 +55,11 @@ impl Gateway {
     ) -> Result<WriteResponse> {
         let TransactRequest { request_id, conditions, reads, writes, appends } = &request;
         let changes = Changes(writes, appends);
+        let read_tables =
+            || conditions.iter().map(|of| &of.table).chain(reads.iter().map(|of| &of.table));
         // A condition reveals values too.
-        changes.check(
-            caller,
-            conditions.iter().map(|of| &of.table).chain(reads.iter().map(|of| &of.table)),
-        )?;
+        changes.check(caller, read_tables())?;
+        let first_read = changes.first_read(request_id, read_tables());
         let decide = |tx: Transaction| async move {
             let mut outcome = WriteResponse::default();
             for (index, condition) in (0..).zip(conditions) {
@@ -71,7 +80,7 @@ impl Gateway {
         };
         self.with_names(|| async {
             let row = self.outcome_row(caller, changes.id(request_id), &request).await?;
-            let committed = self.decide_once(row.as_ref(), decide).await?;
+            let committed = self.decide_once(row.as_ref(), first_read, decide).await?;
             if let (Some(_), (outcome, None)) = (row, &committed.value) {
                 caller.count_stored(prost::Message::encoded_len(outcome));
             }
@@ -148,7 +157,7 @@ impl Gateway {
         // The conflict may be with a copy of this request.
         let refuse =
             |_| core::future::ready(Ok(WriteResponse { reason: reason.clone(), ..<_>::default() }));
-        let committed = self.decide_once(row, refuse).await?;
+        let committed = self.decide_once(row, FirstRead::Latest, refuse).await?;
         Ok(self.respond(committed.value.clone(), &committed, changes).await)
     }
 
@@ -156,6 +165,7 @@ impl Gateway {
     async fn decide_once<F>(
         &self,
         row: Option<&OutcomeRow>,
+        first_read: FirstRead,
         decide: impl Fn(Transaction) -> F,
     ) -> Result<Committed<Decided>>
     where
@@ -172,7 +182,22 @@ impl Gateway {
             row.map_or(Ok(()), |row| row.write(&tx, &outcome))?;
             Ok((outcome, None))
         };
-        self.db.run_with(RunOptions::new(), body).await
+        let mut attempts = self.db.attempts(RunOptions::new());
+        let mut tries_last_commit = first_read == FirstRead::LastCommit;
+        loop {
+            let tx = attempts.begin().await?;
+            let may_be_stale = take(&mut tries_last_commit) && tx.read_at_last_commit()?;
+            let result = body(tx).await;
+            let writes = |(outcome, earlier): &Decided| outcome.committed && earlier.is_none();
+            if may_be_stale && result.as_ref().is_ok_and(|decided| !writes(decided)) {
+                continue;
+            }
+            match attempts.finish(result).await {
+                Ok(Some(committed)) => return Ok(committed),
+                Err(error) if !may_be_stale || error.is_outcome_unknown() => return Err(error),
+                Ok(None) | Err(_) => {}
+            }
+        }
     }
 
     async fn apply(&self, tx: &Transaction, Changes(writes, appends): Changes<'_>) -> Result<()> {
@@ -255,6 +280,14 @@ impl<'a> Changes<'a> {
             return Err(malformed("an event with delete needs a key and no value"));
         }
         Ok(())
+    }
+
+    /// A commit notices the deletion of a table only if it writes to it (I27).
+    fn first_read(self, request_id: &str, read: impl Iterator<Item = &'a String>) -> FirstRead {
+        let (written, mut read) = (self.names(), read.peekable());
+        let reads = read.peek().is_some() || !self.id(request_id).is_empty();
+        let is_checked = reads && read.all(|table| written.contains(table));
+        if is_checked { FirstRead::LastCommit } else { FirstRead::Latest }
     }
 
     /// A request that changes nothing stores no outcome: its caller may have no permission to write.

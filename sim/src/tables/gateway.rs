@@ -30,6 +30,9 @@ impl Application {
         let found = got.rows.pop().map(|row| row.value);
         let (mut steps, is_interactive) =
             (vec![Step::Get(key.clone(), found.clone())], self.below(2) == 0);
+        if self.below(4) == 0 {
+            assert_refusal_is_current(gateway, read_version).await?;
+        }
         self.pause(2).await;
         if is_interactive {
             let (begin, end, limit) =
@@ -137,4 +140,18 @@ impl Application {
         assert!(one.offsets.is_empty() || other.offsets.is_empty() || one.offsets == other.offsets);
         one
     }
+}
+
+/// Without an id, a failed condition commits nothing, so no resolver checks what it has read.
+async fn assert_refusal_is_current(gateway: &Gateway, earlier_read: u64) -> Result<()> {
+    let key = || Some("never written".into());
+    let condition =
+        v1::Condition { table: TABLE.into(), key: key(), exists: Some(true), ..<_>::default() };
+    let write = v1::Write { table: TABLE.into(), key: key(), delete: true, value: None };
+    let request =
+        TransactRequest { conditions: vec![condition], writes: vec![write], ..<_>::default() };
+    let WriteResponse { committed, version, .. } = gateway.transact(&Unrestricted, request).await?;
+    assert!(!committed, "a false condition has committed at {version}");
+    assert!(version >= earlier_read, "I4: refused at {version}, after a read at {earlier_read}");
+    Ok(())
 }

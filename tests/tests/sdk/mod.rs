@@ -14,6 +14,7 @@ mod served;
 mod services;
 mod streams_figures;
 mod tables;
+mod transact;
 
 use millrace_client::{Bytes, Code, Config, Database, Range, Result, Table};
 use tests::{HANG, Node, run};

@@ -169,10 +169,13 @@ impl Attempts {
                     "a transaction with an idempotency id cannot read: store the id in a row";
                 Err(Error::new(Code::Malformed, detail))
             }
-            (Ok(buffer), Ok(value)) => self.commit_or_retry(buffer, began, value).await,
+            (Ok(mut buffer), Ok(value)) => {
+                let committed = self.commit_or_retry(&mut buffer, began).await;
+                committed.map(|committed| Some(committed?.with_value(value)))
+            }
             // The feed may have changed the database under the body, so its refusal is checked too.
             (Ok(buffer), Err(error)) if self.service.is_some() => {
-                match Box::pin(self.commit_or_retry(buffer.without_writes(), began, ())).await {
+                match Box::pin(self.commit_or_retry(&mut buffer.without_writes(), began)).await {
                     Ok(None) => Ok(None),
                     _ => Err(error),
                 }
@@ -231,22 +234,16 @@ impl Attempts {
         }
     }
 
-    async fn commit_or_retry<T>(
+    async fn commit_or_retry(
         &mut self,
-        buffer: Buffer,
+        buffer: &mut Buffer,
         began: Duration,
-        value: T,
-    ) -> Result<Option<Committed<T>>> {
-        let committed = self.commit(buffer, began, value).await;
+    ) -> Result<Option<Committed>> {
+        let committed = self.commit(buffer, began).await;
         committed.map(Some).or_else(|failure| self.retry_after(failure).map(|()| None))
     }
 
-    async fn commit<T>(
-        &mut self,
-        mut buffer: Buffer,
-        began: Duration,
-        value: T,
-    ) -> Result<Committed<T>, Failure> {
+    async fn commit(&mut self, buffer: &mut Buffer, began: Duration) -> Result<Committed, Failure> {
         let (attempts, read_version) = (self.count, buffer.read_version.unwrap_or_default());
         if buffer.is_read_only() {
             let version = match buffer.read_version {
@@ -254,7 +251,7 @@ impl Attempts {
                 None => self.db.latest_version().await?,
             };
             return Ok(Committed {
-                value,
+                value: (),
                 version,
                 attempts,
                 is_repeat: false,
@@ -269,7 +266,7 @@ impl Attempts {
             && let Some(read) = buffer.reads.iter().find(|(range, _)| is_queued_for(range))
         {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
-            return Err(Failure::conflict(error, &buffer, &[read]));
+            return Err(Failure::conflict(error, buffer, &[read]));
         }
         let mut request = buffer.take_request(self.db.0.knobs.transaction_ranges_max);
         let repeat = self.id.map(|id| {
@@ -280,16 +277,16 @@ impl Attempts {
             .watch_repeat()
         });
         let closure_took = self.db.0.clock.now().saturating_sub(began);
-        self.priority.give_way(&self.db, &buffer, closure_took, self.patience()).await;
+        self.priority.give_way(&self.db, buffer, closure_took, self.patience()).await;
         let sent_at = self.db.0.clock.now();
-        let error = match self.send_refreshing(&buffer, request).await {
+        let error = match self.send_refreshing(buffer, request).await {
             Ok(client::Committed { position, offsets, .. }) => {
                 let is_repeat = repeat.is_some_and(|repeat| repeat.happened());
                 if !is_repeat {
                     lock(&self.db.0.new_ids).note_commit(position.version, self.db.0.clock.now());
                 }
                 return Ok(Committed {
-                    value,
+                    value: (),
                     version: position.version,
                     attempts,
                     is_repeat,
@@ -308,7 +305,7 @@ impl Attempts {
         let took =
             closure_took + self.db.0.clock.now().saturating_sub(sent_at).min(COMMIT_TIME_MAX);
         self.priority.record(&self.db, read_version, took, lost.iter().map(|(range, _)| *range));
-        Err(Failure::conflict(error.into(), &buffer, &lost))
+        Err(Failure::conflict(error.into(), buffer, &lost))
     }
 
     /// Sends the request again at a fresh read version, for as long as its reads hold.
@@ -475,5 +472,10 @@ impl<T> Committed<T> {
     #[must_use]
     pub fn offset(&self, stream: &Stream) -> Option<Offset> {
         self.offsets.iter().find(|(id, _)| *id == stream.id)?.1
+    }
+
+    fn with_value<U>(self, value: U) -> Committed<U> {
+        let Self { version, attempts, is_repeat, index, offsets, .. } = self;
+        Committed { value, version, attempts, is_repeat, index, offsets }
     }
 }

@@ -36,6 +36,11 @@ impl Database {
 }
 
 impl NewIds {
+    /// The last commit, unless it was acknowledged before `since`.
+    pub(crate) fn committed_since(&self, since: Duration) -> Option<Version> {
+        self.committed.filter(|(_, at)| *at >= since).map(|(version, _)| version)
+    }
+
     fn add(&mut self, id: IdempotencyId) {
         if self.unused.len() == UNUSED_MAX {
             self.unused.clear();

@@ -15,6 +15,8 @@ const REMOTE_READS: u32 = 10_000;
 /// What a read does if the node no longer has its version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfTooOld {
+    /// Fails, so that the transaction can take a later version.
+    Advance,
     Fail,
     /// A replica keeps old versions for as long as a transaction needs them.
     Load,
@@ -30,16 +32,19 @@ impl Table {
         if_too_old: IfTooOld,
     ) -> Result<Rows, Error> {
         let page = self.local_or_remote_rows(db, version, query, if_too_old).await?;
-        // A node may lack the version of a long transaction, and a read with `Load` cannot take another.
-        let may_drop = if_too_old == IfTooOld::Fail
-            && db.0.read_versions.span() < db.0.knobs.versions_per_second;
+        // A node may lack the version of a long transaction, which must be able to take another.
+        let may_drop = || {
+            if_too_old == IfTooOld::Advance
+                && db.0.read_versions.span() < db.0.knobs.versions_per_second
+        };
         let (mut replay, row_count) = (self.replica.replay(), page.rows.len().max(1));
         let counted = if replay.is_dropped() { row_count as u32 } else { 1 };
         self.replica
             .remote_reads_left
             .update(Relaxed, Relaxed, |left| left.saturating_sub(counted));
         replay.note_read(row_count as u64);
-        if may_drop && replay.take_excess() {
+        if replay.is_excessive() && may_drop() {
+            replay.note_drop();
             drop(replay);
             self.unload(db);
         }
@@ -60,13 +65,23 @@ impl Table {
         query: &RowQuery,
         if_too_old: IfTooOld,
     ) -> Result<Rows, Error> {
-        let reads_left = &self.replica.remote_reads_left;
-        if reads_left.load(Relaxed) == 0 {
+        if self.replica.remote_reads_left.load(Relaxed) == 0 {
             match self.local_rows(version, query).await {
                 Err(error) if error.code() == Code::TableTooLarge => self.unload(db),
                 result => return result,
             }
         }
+        // Boxed, or every read from memory would copy room for it.
+        Box::pin(self.remote_or_loaded_rows(db, version, query, if_too_old)).await
+    }
+
+    async fn remote_or_loaded_rows(
+        &self,
+        db: &Database,
+        version: Version,
+        query: &RowQuery,
+        if_too_old: IfTooOld,
+    ) -> Result<Rows, Error> {
         let was_dropped = self.replica.replay().is_dropped();
         let refused = match self.remote_rows(db, version, query).await {
             Err(error) => error,
@@ -91,7 +106,7 @@ impl Table {
                 Err(if refused.is_retryable() { refused } else { Error::new(error.code(), detail) })
             }
             result => {
-                reads_left.store(0, Relaxed);
+                self.replica.remote_reads_left.store(0, Relaxed);
                 result
             }
         }

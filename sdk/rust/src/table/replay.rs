@@ -2,15 +2,15 @@
 
 use common::Offset;
 
-/// A replica is dropped once its replay is worth so many more rows than were read.
+/// A replica is dropped once its replay has cost this many remote reads more than it has saved.
 const EXCESS_MAX: u64 = 512;
 /// One catch-up counts for at most so many, so that a single bulk load drops no replica.
 const CATCH_UP_MAX: u64 = 128;
 
 pub(super) struct ReplayCost {
-    /// The records that one row is worth.
+    /// Replaying so many records costs as much as reading one row from a node.
     ratio: u64,
-    /// In records.
+    /// Replayed records, less `ratio` for each row that was read.
     excess: u64,
     /// After the replica was dropped: the table's end at the last check, and the rows read since.
     served: Option<(Option<Offset>, u64)>,
@@ -31,14 +31,14 @@ impl ReplayCost {
         self.served.iter_mut().for_each(|(_, read)| *read += rows);
     }
 
-    /// Returns whether the caller should drop the replica.
-    pub(super) const fn take_excess(&mut self) -> bool {
-        let is_excessive = self.excess > EXCESS_MAX.saturating_mul(self.ratio);
-        if is_excessive {
-            self.excess = 0;
-            self.served = Some((None, 0));
-        }
-        is_excessive
+    /// Whether the replica should be dropped.
+    pub(super) const fn is_excessive(&self) -> bool {
+        self.excess > EXCESS_MAX.saturating_mul(self.ratio)
+    }
+
+    pub(super) const fn note_drop(&mut self) {
+        self.excess = 0;
+        self.served = Some((None, 0));
     }
 
     /// Whether to load the table, which ends at `end`. That takes half the ratio, so that it does not flap.
@@ -71,13 +71,14 @@ fn only_lasting_replay_drops_a_replica_and_a_quiet_table_returns() {
         (0..10_000).find(|number| {
             cost.note_replayed(records(*number));
             cost.note_read(1);
-            cost.take_excess()
+            cost.is_excessive()
         })
     };
     assert_eq!(reads_until_drop(&mut ReplayCost::new(u64::MAX), &|_| 1 << 30), None);
     let cost = &mut ReplayCost::new(8);
     assert_eq!(reads_until_drop(cost, &|number| if number == 0 { 1 << 30 } else { 7 }), None);
     assert_eq!(reads_until_drop(cost, &|_| 16), Some(512));
+    cost.note_drop();
     let loads = [5, 405, 804, 90_000].map(|end| {
         cost.note_read(100);
         cost.allows_load(Offset(end))

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 
 use common::catalog::Kind;
 use common::message::RowQuery;
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, try_join_all};
 
 use self::buffer::Isolation;
@@ -35,8 +34,6 @@ pub struct Transaction {
 struct Attempt {
     db: Database,
     deadline: Duration,
-    /// Starts with the first read, so a transaction that only writes saves the round trip.
-    read_version: Shared<BoxFuture<'static, Result<Version>>>,
     /// Holds the first error, or says that the attempt has ended.
     state: Mutex<Result<Open>>,
     /// Lets one of several late reads advance the read version.
@@ -46,10 +43,14 @@ struct Attempt {
 #[derive(Default)]
 struct Open {
     buffer: Buffer,
+    /// Starts with the first read, so a transaction that only writes saves the round trip.
+    version_request: Option<Shared<BoxFuture<'static, Result<Version>>>>,
     guard: Option<ReadVersionGuard>,
     /// Whether the closure could notice another read version.
     is_version_fixed: bool,
     has_advanced: bool,
+    /// Whether the read version may lack acknowledged commits.
+    is_unconfirmed: bool,
     /// Gets and scans so far.
     read_count: u64,
     /// Calls of `delete_range` that have begun and not returned. One that was dropped stays.
@@ -197,10 +198,8 @@ impl Transaction {
     }
 
     pub(crate) fn begin(db: &Database, deadline: Duration) -> Self {
-        let session = db.0.session.clone();
-        let read_version = async move { Ok(session.read_version().await?) }.boxed().shared();
         let (state, advancing) = (Mutex::new(Ok(Open::default())), Default::default());
-        let attempt = Attempt { db: db.clone(), deadline, read_version, state, advancing };
+        let attempt = Attempt { db: db.clone(), deadline, state, advancing };
         Self { attempt: attempt.into(), isolation: Isolation::Serializable }
     }
 

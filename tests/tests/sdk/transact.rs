@@ -1,0 +1,101 @@
+//! `Transact` at the gateway's last commit. The gateway's clock stands still, so that commit is always
+//! recent.
+
+use std::time::Duration;
+
+use ::api::v1::{Condition, Query, TransactRequest, Write, WriteResponse};
+use ::api::{Gateway, Unrestricted};
+use futures_util::future::BoxFuture;
+use millrace_client::Clock;
+
+use super::*;
+
+#[test]
+fn only_a_failed_condition_asks_for_a_read_version() {
+    with_gateway(async |node, gateway, own| {
+        put(&own, &own.table("t").await.unwrap(), "k", "0").await;
+        let me = own.session().with(|session, _| session.me_at(<_>::default()).node).await.unwrap();
+        let count = |name: &str| {
+            let (log, from) = (node.stderr(), format!("from={me}"));
+            log.lines().filter(|line| line.contains(&from) && line.contains(name)).count()
+        };
+        assert!(swap(gateway, "t", "0", "1").await.unwrap().committed);
+        let before = count("ReadVersionRequest");
+        for number in 1..20 {
+            let [old, new] = [number, number + 1].map(|of| of.to_string());
+            assert!(swap(gateway, "t", &old, &new).await.unwrap().committed);
+        }
+        assert_eq!(count("ReadVersionRequest"), before);
+        assert!(!swap(gateway, "t", "0", "1").await.unwrap().committed);
+        assert!(count("ReadVersionRequest") > before);
+    });
+}
+
+#[test]
+fn a_call_sees_what_others_have_done_since_the_last_commit() {
+    with_gateway(async |node, gateway, own| {
+        let other = connect(node).await;
+        let (table, own_table) = (other.table("t").await.unwrap(), own.table("t").await.unwrap());
+        for (expected, commits) in [("stale", false), ("current", true), ("neither", false)] {
+            put(&own, &own_table, "k", "stale").await;
+            put(&other, &table, "k", "current").await;
+            let response = swap(gateway, "t", expected, "new").await.unwrap();
+            assert_eq!(response.committed, commits, "{expected}");
+            assert_eq!(response.results[0].rows[0].value, "current", "{expected}");
+        }
+        put(&other, &other.table("read").await.unwrap(), "k", "v").await;
+        put(&other, &table, "k", "v").await;
+        for name in ["read", "t"] {
+            assert!(swap(gateway, name, "v", "v").await.unwrap().committed);
+            // This loads the rows through that commit.
+            assert!(!swap(gateway, name, "other", "v").await.unwrap().committed);
+            node.cli(&["stream", "delete", name]);
+            assert_eq!(code(swap(gateway, name, "v", "v").await), Code::UnknownStream, "{name}");
+        }
+    });
+}
+
+/// Sets `k` in the table `t`, if it has the value `old` in the table `read`.
+async fn swap(gateway: &Gateway, read: &str, old: &str, new: &str) -> Result<WriteResponse> {
+    let bytes = |text: &str| Some(Bytes::from(text.to_owned()));
+    let request = TransactRequest {
+        conditions: vec![Condition {
+            table: read.into(),
+            key: bytes("k"),
+            equals: bytes(old),
+            ..<_>::default()
+        }],
+        reads: vec![Query { table: read.into(), key: bytes("k"), ..<_>::default() }],
+        writes: vec![Write {
+            table: "t".into(),
+            key: bytes("k"),
+            value: bytes(new),
+            delete: false,
+        }],
+        ..<_>::default()
+    };
+    gateway.transact(&Unrestricted, request).await
+}
+
+/// The database is the gateway's own.
+fn with_gateway(test: impl AsyncFnOnce(&Node, &Gateway, Database)) {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(directory.path(), &["--log", "millrace_host::host::peers=trace"]);
+    run(async {
+        let (client, limits) = (node.client().await, Gateway::limits(&<_>::default()));
+        let db = Database::on_session(client.handle().clone(), StoppedClock, limits).await.unwrap();
+        test(&node, &Gateway::new(db.clone()), db).await;
+    });
+}
+
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+}
