@@ -88,6 +88,23 @@ fn a_burst_is_one_batch_and_offsets_are_dense() {
 }
 
 #[test]
+fn a_log_server_without_readers_is_told_only_of_the_last_commit_after_a_pause() {
+    let mut world = World::serving(one(), Knobs::default(), CALM, 1);
+    world.run_for(20);
+    world.logs[0].has_readers = false;
+    let before = world.sent["Announce"];
+    for number in 1..=20 {
+        let outcome = world.settle(client(0), 0, &append(number, "v"));
+        assert!(matches!(outcome, CommitOutcome::Committed { .. }), "{outcome:?}");
+    }
+    let last = *world.logs[0].versions.keys().last().unwrap();
+    assert_eq!(world.sent["Announce"], before);
+    assert!(world.logs[0].known_committed < last);
+    world.run_for(10);
+    assert_eq!((world.sent["Announce"], world.logs[0].known_committed), (before + 1, last));
+}
+
+#[test]
 fn a_batch_is_no_larger_than_it_may_be() {
     let limits = [(2, 1 << 20), (100, 1 << 10)];
     for (batch_transactions_max, batch_bytes_max) in limits {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use common::message::{
-    Confirmed, Durable, EpochPlan, LogState, Pull, Pulled, PulledBlock, PulledVersion, Push,
-    PushAck, Refused,
+    Confirmed, Durable, DurableWithoutReaders, EpochPlan, LogState, Pull, Pulled, PulledBlock,
+    PulledVersion, Push, PushAck, Refused,
 };
 use common::{
     Code, Cx, Endpoint, Event, Message, Offer, Offset, Ordered, Payload, Refusal, RequestId,
@@ -40,6 +40,7 @@ pub(super) struct LogServer {
     pub(super) known_committed: Version,
     pub(super) state: LogState,
     pub(super) is_locked: bool,
+    pub(super) has_readers: bool,
     /// Added to every offset that it reports, to simulate a diverged replica.
     pub(super) offset_error: u64,
     pulls: Vec<Waiting>,
@@ -57,6 +58,7 @@ impl LogServer {
             known_committed: plan.recovery_version,
             state: LogState::Open,
             is_locked: false,
+            has_readers: true,
             offset_error: 0,
             pulls: Vec::new(),
         }
@@ -140,7 +142,9 @@ impl LogServer {
     pub(super) fn tell(&self, cx: &mut Cx<'_>, proxy: Endpoint) {
         let acks = self.acks[&proxy].values().cloned().collect();
         let durable = Durable { durable: self.chain.at(), acks, state: self.state };
-        cx.send(proxy, super::EPOCH, durable);
+        let message: Message =
+            if self.has_readers { durable.into() } else { DurableWithoutReaders(durable).into() };
+        cx.send(proxy, super::EPOCH, message);
     }
 
     fn answer_pulls(&mut self, cx: &mut Cx<'_>) {

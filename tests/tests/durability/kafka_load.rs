@@ -24,8 +24,6 @@ pub(crate) struct KafkaLoad {
 }
 
 impl KafkaLoad {
-    /// Call it before other streams are created without a pause: a released client would lose its id to them
-    /// each time.
     pub(crate) fn create_topic(nodes: &mut Deployment) {
         nodes.cli(&["stream", "create", TOPIC]).unwrap();
     }

@@ -1,5 +1,6 @@
 //! The current binary together with an earlier release, which `MILLRACE_OLD_BINARY` names.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -217,6 +218,7 @@ fn rolling_upgrade(replicas: u64) {
     let idle_count = if release.contains(" 0.1.") || release.contains(" 0.2.") { 100 } else { 260 };
     let projection = Projection::start(nodes, "load-", idle_count);
 
+    let mut created = BTreeSet::new();
     let mut restart = |id, stop, server: &Path| {
         nodes.stop(&[id], stop);
         loads.iter().for_each(|load| load.wait_for_progress(nodes));
@@ -228,6 +230,12 @@ fn rolling_upgrade(replicas: u64) {
         model.trim(nodes, BULK, 5);
         model.assert_exact(nodes);
         kafka.iter_mut().for_each(|kafka| kafka.step(nodes));
+        for client in [&old, &new] {
+            nodes.client = client.clone();
+            let name = format!("created-{}", created.len());
+            let id = nodes.cli(&["stream", "create", &name]).unwrap()[0]["stream"].as_u64();
+            assert!(created.insert(id.unwrap()), "{name} has the id of another stream");
+        }
     };
     for (upgraded, stop) in [(1, Stop::Clean), (2, Stop::Kill), (3, Stop::Clean)] {
         restart(upgraded, stop, &new);

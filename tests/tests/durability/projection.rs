@@ -1,8 +1,8 @@
 //! A subscription by prefix that restarts all along, and checks that it gets each record once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -27,14 +27,17 @@ struct Applied {
 }
 
 impl Projection {
+    /// Returns once the idle streams exist.
     pub(crate) fn start(nodes: &Deployment, prefix: &'static str, idle_count: usize) -> Self {
         let (config, end) = (Config::local(nodes.home()), Arc::new(AtomicU64::new(u64::MAX)));
         let last = Arc::clone(&end);
+        let (has_created, created) = mpsc::channel();
         let run = async move {
             let (db, mut applied) = (Database::connect(config).await.unwrap(), Applied::default());
             for number in 0..idle_count {
                 while db.stream(&format!("{prefix}idle-{number}")).await.is_err() {}
             }
+            has_created.send(()).unwrap();
             while applied.checkpoint.0 < last.load(Ordering::Relaxed) {
                 if let Err(error) = applied.follow(&db, prefix, &last).await {
                     assert!(error.is_retryable() || error.is_outcome_unknown(), "{error}");
@@ -43,7 +46,9 @@ impl Projection {
             applied
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        Self { end, thread: thread::spawn(move || runtime.block_on(run)) }
+        let thread = thread::spawn(move || runtime.block_on(run));
+        created.recv().unwrap();
+        Self { end, thread }
     }
 
     /// Returns the number of records that it has got through `version`.

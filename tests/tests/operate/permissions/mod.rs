@@ -6,6 +6,7 @@ mod backup;
 mod cluster;
 mod http_cells;
 mod ids;
+mod kafka_batches;
 mod kafka_cells;
 mod limits;
 mod matrix;
