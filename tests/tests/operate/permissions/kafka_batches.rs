@@ -1,8 +1,9 @@
 //! Only an unrestricted client may supply the Kafka batch that is stored in place of its records.
 
-use client::Transaction;
+use client::{PullFrom, Transaction};
 use common::Version;
 use common::internal::has_kafka_batches;
+use common::packed::Compression;
 use common::record::Record;
 use tests::run;
 
@@ -20,17 +21,18 @@ fn a_principals_kafka_batch_is_ignored() {
         run(async {
             let client = rig.client(name).await;
             let stream = client.create_stream(name).await.unwrap();
+            client.handle().set_compression(stream, Compression::Zstd).await.unwrap();
+            // The proxy must see this stream, and so the setting before it.
+            let later = client.create_stream(&format!("{name}-later")).await.unwrap();
             let mut transaction = Transaction::new();
+            transaction.append(later, "v");
             transaction.record(stream, &record).offer_kafka_batch(stream, &offered);
-            client.commit(transaction).await.unwrap();
-            let mut pull = client.pull([stream], Version::ZERO).await.unwrap();
-            let pulled = loop {
-                if let Some(batch) = pull.next().await.unwrap().batches.pop() {
-                    break batch;
-                }
-            };
-            let body = pulled.blocks[0].raw();
-            assert_eq!(body.is_some_and(|(body, _)| has_kafka_batches(body)), is_stored, "{name}");
+            let version = client.commit(transaction).await.unwrap().position.version;
+            let from = PullFrom::after(vec![stream], Version::ZERO).raw();
+            let mut reader = client.handle().reader(from).await.unwrap();
+            let pulled = reader.next(version).await.unwrap();
+            let (body, _) = pulled.batches[0].blocks[0].raw().unwrap();
+            assert_eq!(has_kafka_batches(body), is_stored, "{name}");
         });
     }
 }
