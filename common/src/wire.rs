@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 13;
+pub const PROTOCOL: u16 = 14;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 13;
+pub const CLIENT_PROTOCOL: u16 = 14;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -50,6 +50,9 @@ pub const PREFIX_PROTOCOL: u16 = 11;
 /// The first version whose peers can read blocks of Kafka's batches.
 #[doc(hidden)]
 pub const KAFKA_BATCH_PROTOCOL: u16 = 13;
+/// The first version whose proxies take batches of transactions with ranges.
+#[doc(hidden)]
+pub const COMMIT_BATCH_PROTOCOL: u16 = 14;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -92,6 +95,7 @@ impl Message {
 /// Each protocol numbers its message types from a higher start.
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        210.. => 14,
         200.. => 13,
         190.. => 12,
         180.. => 11,
@@ -388,12 +392,13 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 15), (14, 15), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 15), (15, 16), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(13), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(14), None, None, None]);
         assert_eq!(
-            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190, 200].map(protocol_of),
-            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13]
+            [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190, 200, 210]
+                .map(protocol_of),
+            [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14]
         );
     }
 

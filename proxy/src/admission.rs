@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, VecDeque};
 use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
 };
-use common::transaction::{request_bytes, validate, validate_appends};
+use common::transaction::{request_bytes, validate, validate_appends, validate_batch};
 use common::{
     Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role, Version,
 };
@@ -408,6 +408,7 @@ impl Proxy {
         }
         match form {
             Form::Single | Form::Kafka(_) => validate(request, knobs).err(),
+            Form::Batch(indexes) => validate_batch(request, indexes, knobs).err(),
             Form::Appends => validate_appends(request, knobs).err(),
         }
     }

@@ -81,11 +81,22 @@ pub(crate) enum Form {
     Single,
     /// A transaction each. Admission control and resolvers treat them as one.
     Appends,
+    /// As `Appends`, with the index of each section's transaction.
+    Batch(Vec<u16>),
     /// As `Single`, with the batches that some were translated from, by stream.
     Kafka(Vec<(StreamId, Bytes)>),
 }
 
 impl Form {
+    /// The index of a section's transaction in its validated request.
+    pub(crate) fn index_of(&self, section: usize) -> u16 {
+        match self {
+            Self::Single | Self::Kafka(_) => 0,
+            Self::Appends => u16::try_from(section).expect("within batch_transactions_max"),
+            Self::Batch(indexes) => indexes[section],
+        }
+    }
+
     /// The memory that it takes beside the request.
     pub(crate) fn bytes(&self) -> u64 {
         let Self::Kafka(batches) = self else { return 0 };
@@ -101,12 +112,8 @@ impl Form {
 impl Transaction {
     /// The positions that it takes in its version.
     pub(crate) fn position_count(&self) -> u16 {
-        match (&self.form, &self.failed) {
-            (Form::Appends, None) => {
-                u16::try_from(self.request.sections.len()).expect("within batch_transactions_max")
-            }
-            _ => 1,
-        }
+        let last = self.request.sections.len().checked_sub(1).filter(|_| self.failed.is_none());
+        1 + last.map_or(0, |last| self.form.index_of(last))
     }
 }
 

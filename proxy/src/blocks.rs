@@ -17,7 +17,7 @@
 //!  12     4  count     records of the section
 //! ```
 //!
-//! A header names the id's [owner](common::IdScope), if it has one. An append batch has one such record,
+//! A header names the id's [owner](common::IdScope), if it has one. A client's batch has one such record,
 //! at the index of its first transaction.
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use common::packed::{Compression, pack, pack_zstd};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::{Cx, Knobs, Mark, Payload, StreamId};
 
-use crate::batch::{Form, Transaction, with_indexes};
+use crate::batch::{Transaction, with_indexes};
 
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
@@ -66,10 +66,10 @@ pub(crate) fn assemble(
         if transaction.failed.is_some() {
             continue;
         }
-        let (mut rest, mut section_index) = (&payload[..], index);
+        let mut rest = &payload[..];
         transaction.ordinals.reserve(transaction.request.sections.len());
         value.clear();
-        for section in &transaction.request.sections {
+        for (number, section) in transaction.request.sections.iter().enumerate() {
             let records = rest
                 .split_off(..section.bytes as usize)
                 .expect("admission control has checked the sections");
@@ -78,9 +78,8 @@ pub(crate) fn assemble(
             value.put_u64_le(section.stream.0);
             value.put_u32_le(block.record_count);
             value.put_u32_le(section.record_count);
-            block.add(section_index, section.record_count, records);
+            block.add(index + transaction.form.index_of(number), section.record_count, records);
             block.kafka_batches.extend(transaction.form.kafka_batches(section.stream));
-            section_index += u16::from(transaction.form == Form::Appends);
         }
         assert!(rest.is_empty(), "the sections of {index} are its payload");
         if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {

@@ -230,6 +230,7 @@ impl Proxy {
             Event::Message {
                 message: Message::CommitRequest(_)
                     | Message::AppendBatch(_)
+                    | Message::CommitBatch(_)
                     | Message::KafkaCommit(_)
                     | Message::ReadVersionRequest(_),
                 ..
@@ -294,6 +295,9 @@ impl Proxy {
         }
         match message {
             Message::CommitRequest(request) => self.handle_commit(cx, from, request, Form::Single),
+            Message::CommitBatch(batch) => {
+                self.handle_commit(cx, from, Box::new(batch.request), Form::Batch(batch.indexes))
+            }
             Message::AppendBatch(batch) => {
                 self.handle_commit(cx, from, Box::new(batch.request), Form::Appends)
             }

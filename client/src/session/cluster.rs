@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 use common::message::ClusterView;
 use common::wire::{
-    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, KAFKA_BATCH_PROTOCOL, PREFIX_PROTOCOL, PROTOCOL_MIN,
-    ROWS_PROTOCOL,
+    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL,
+    PREFIX_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
 };
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
@@ -38,7 +38,7 @@ struct Channel {
 struct Link {
     peer: Peer,
     me: Endpoint,
-    takes_batches: bool,
+    batching: Batching,
     protocol: u16,
     channels: BTreeMap<Role, Channel>,
 }
@@ -47,6 +47,15 @@ impl Link {
     fn outstanding(&self) -> impl Iterator<Item = Key> {
         self.channels.values().flat_map(|channel| channel.outstanding.values().copied())
     }
+}
+
+/// The transactions that may share a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Batching {
+    None,
+    /// Those with one stream and no ranges.
+    Appends,
+    All,
 }
 
 /// How a received view differs from the known one.
@@ -93,7 +102,7 @@ impl Cluster {
         let link = Link {
             peer,
             me,
-            takes_batches: false,
+            batching: Batching::None,
             protocol: PROTOCOL_MIN,
             channels: BTreeMap::new(),
         };
@@ -103,26 +112,30 @@ impl Cluster {
 
     pub(super) fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         if let Some(link) = self.links.get_mut(&node) {
-            link.takes_batches = protocol >= APPEND_BATCH_PROTOCOL;
+            link.batching = match protocol {
+                COMMIT_BATCH_PROTOCOL.. => Batching::All,
+                APPEND_BATCH_PROTOCOL.. => Batching::Appends,
+                _ => Batching::None,
+            };
             link.protocol = protocol;
         }
     }
 
-    pub(super) fn takes_batches(&self, proxy: Endpoint) -> bool {
-        self.links.get(&proxy.node).is_some_and(|link| link.takes_batches)
+    pub(super) fn batching(&self, proxy: Endpoint) -> Batching {
+        self.links.get(&proxy.node).map_or(Batching::None, |link| link.batching)
     }
 
     pub(super) fn takes_kafka_batches(&self, proxy: Endpoint) -> bool {
         self.links.get(&proxy.node).is_some_and(|link| link.protocol >= KAFKA_BATCH_PROTOCOL)
     }
 
-    pub(super) fn current_proxy_takes_batches(&self) -> bool {
-        self.proxy.is_some_and(|proxy| self.takes_batches(proxy))
+    pub(super) fn current_batching(&self) -> Batching {
+        self.proxy.map_or(Batching::None, |proxy| self.batching(proxy))
     }
 
     /// Lasts as long as the current connections.
-    pub(super) fn stop_append_batches(&mut self) {
-        self.links.values_mut().for_each(|link| link.takes_batches = false);
+    pub(super) fn limit_batching(&mut self, most: Batching) {
+        self.links.values_mut().for_each(|link| link.batching = link.batching.min(most));
     }
 
     /// The node's incarnation at the other end of the connection, if there is one.

@@ -40,9 +40,11 @@
 //! the same address, and the older proxy may have accepted the original. The session therefore treats both as
 //! an unknown outcome.
 
-mod append_batch;
+mod batch;
+pub(super) mod batch_limit;
 mod find;
 pub(super) mod state;
+mod written_keys;
 
 use core::time::Duration;
 
@@ -207,11 +209,8 @@ impl Session {
 
     fn send_commit(&mut self, cx: &mut Cx<'_>, key: Key, proxy: Endpoint) {
         let commit = &self.commits[&key];
-        if commit.is_append_batch()
-            && commit.cannot_have_committed()
-            && !self.cluster.takes_batches(proxy)
-        {
-            let error = Error::new(Code::Unsupported, "the proxy takes no append batches");
+        if commit.cannot_have_committed() && commit.batching() > self.cluster.batching(proxy) {
+            let error = Error::new(Code::Unsupported, "the proxy takes no such batch");
             return self.finish_commit(cx, key, Err(error));
         }
         let (number, answered_below) = self.cluster.number_commit(proxy, key);
@@ -485,8 +484,11 @@ impl Session {
         self.ready.remove(&Item::Commit(key));
         self.alarms.clear(Item::Commit(key));
         self.bytes = self.bytes.checked_sub(commit.bytes).expect("bytes were counted once");
-        if commit.is_append_batch() {
-            return self.finish_append_batch(cx, &commit, result);
+        if commit.pinned && result.is_ok() {
+            self.batch_limit.grow(commit.members.len().max(1));
+        }
+        if commit.is_batch() {
+            return self.finish_batch(cx, *commit, result);
         }
         let result = result.map(Response::Committed);
         match commit.lane {

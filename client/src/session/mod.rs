@@ -75,6 +75,7 @@ use self::alarms::{Alarms, TICK};
 use self::call_start::CallStart;
 use self::catalog::state::{CatalogFollower, Want};
 use self::cluster::{Cluster, Learned, REQUEST_NUMBERS};
+use self::commit::batch_limit::BatchLimit;
 pub use self::ids::{CallId, LaneId, PullerId};
 use self::ids::{Item, Key, Owner};
 use self::operation::state::Work;
@@ -130,6 +131,7 @@ impl Session {
             cluster: Cluster::default(),
             window: Window::new(),
             waiting: VecDeque::new(),
+            batch_limit: BatchLimit::default(),
             is_in_burst: false,
             in_flight: DequeMap::default(),
             bytes: 0,
@@ -384,7 +386,7 @@ impl Session {
     }
 
     /// Sets the highest protocol version of a node, after [`Session::connected`]. Without it, the node gets
-    /// no append batches and no lookups in the catalog.
+    /// no batches and no lookups in the catalog.
     pub fn set_protocol(&mut self, node: NodeId, protocol: u16) {
         self.cluster.set_protocol(node, protocol);
     }
@@ -530,7 +532,7 @@ impl Session {
 
     fn admit(&mut self, cx: &mut Cx<'_>) {
         while (self.in_flight.len() as u64) < cx.knobs.client_in_flight_max {
-            if self.start_append_batch(cx) {
+            if self.start_batch(cx) {
                 continue;
             }
             let Some(waiting) = self.waiting.pop_front() else { break };

@@ -8,6 +8,7 @@ use super::alarms::Alarms;
 use super::call_start::CallStart;
 use super::catalog::state::CatalogFollower;
 use super::cluster::Cluster;
+use super::commit::batch_limit::BatchLimit;
 use super::commit::state::Commit;
 use super::ids::{CallId, Item, Key, LaneId, PullerId};
 use super::lane::state::Lane;
@@ -29,6 +30,7 @@ pub struct Session {
     pub(super) cluster: Cluster,
     pub(super) window: Window,
     pub(super) waiting: VecDeque<Waiting>,
+    pub(super) batch_limit: BatchLimit,
     pub(super) is_in_burst: bool,
     /// Calls that have started and not completed, excluding pulls.
     pub(super) in_flight: DequeMap<CallId, ()>,

@@ -155,23 +155,56 @@ pub fn validate_appends(request: &CommitRequest, knobs: &Knobs) -> Result<(), Re
             "an append batch needs records, and must have no ranges, lane or system stream";
         return Err(Refusal::new(Code::Malformed, detail));
     }
-    let (count, max) = (request.sections.len() as u64, knobs.batch_transactions_max);
-    if count > max {
+    validate_batch_size(request.sections.len() as u64, knobs)?;
+    validate_content(request, knobs)
+}
+
+/// Like [`validate_appends`], for a [`CommitBatch`](crate::message::CommitBatch).
+#[doc(hidden)]
+pub fn validate_batch(
+    request: &CommitRequest,
+    indexes: &[u16],
+    knobs: &Knobs,
+) -> Result<(), Refusal> {
+    let streams = request.sections.iter().map(|section| section.stream);
+    let is_numbered = indexes.len() == request.sections.len()
+        && indexes.first() == Some(&0)
+        && indexes.iter().zip(streams).is_sorted_by(|a, b| a < b && b.0 - a.0 <= 1);
+    if !is_numbered || !fits_batch(request) {
         let detail =
-            format!("the append batch has {count} transactions; batch_transactions_max is {max}");
-        return Err(Refusal::new(Code::LimitExceeded, detail));
+            "a batch needs records, by transaction and stream, and no lane or system stream";
+        return Err(Refusal::new(Code::Malformed, detail));
     }
+    if knobs.audit != 0 {
+        let detail = "the audit needs each transaction's own ranges";
+        return Err(Refusal::new(Code::Unsupported, detail));
+    }
+    validate_batch_size(u64::from(indexes[indexes.len() - 1]) + 1, knobs)?;
     validate_content(request, knobs)
 }
 
 /// Whether a request adds records to users' streams and does nothing else.
 #[must_use]
 pub fn is_only_appends(request: &CommitRequest) -> bool {
-    request.reads.is_empty()
-        && request.writes.is_empty()
-        && request.lane.is_none()
+    request.reads.is_empty() && request.writes.is_empty() && fits_batch(request)
+}
+
+/// Whether a request has records, all for users' streams, and no lane.
+#[doc(hidden)]
+#[must_use]
+pub fn fits_batch(request: &CommitRequest) -> bool {
+    request.lane.is_none()
         && !request.sections.is_empty()
         && request.sections.iter().all(|section| !section.stream.is_system())
+}
+
+fn validate_batch_size(count: u64, knobs: &Knobs) -> Result<(), Refusal> {
+    let max = knobs.batch_transactions_max;
+    if count > max {
+        let detail = format!("the batch has {count} transactions; batch_transactions_max is {max}");
+        return Err(Refusal::new(Code::LimitExceeded, detail));
+    }
+    Ok(())
 }
 
 fn validate_content(request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {

@@ -337,4 +337,8 @@ marks! {
     KafkaBatchesStored "proxy.kafka_batches_stored" Rare,
     /// A client's request waited for a deferred announcement.
     ReadAwaitedAnnounce "logserver.read_awaited_announce" Common,
+    /// Transactions with reads committed as one batch.
+    BatchWithReadsCommitted "client.batch_with_reads_committed" Common,
+    /// A transaction was sent again, because another one of its batch had a conflict.
+    BatchSplitByConflict "client.batch_split_by_conflict" Common,
 }

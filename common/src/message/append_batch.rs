@@ -24,12 +24,13 @@ impl AppendBatch {
 }
 
 impl Message {
-    /// The request of a single commit or of an append batch.
+    /// The request of a single commit or of a batch.
     #[must_use]
     pub const fn commit_request(&self) -> Option<&CommitRequest> {
         match self {
             Self::CommitRequest(request) => Some(request),
             Self::AppendBatch(batch) => Some(&batch.request),
+            Self::CommitBatch(batch) => Some(&batch.request),
             Self::KafkaCommit(commit) => Some(&commit.request),
             _ => None,
         }

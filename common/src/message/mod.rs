@@ -40,6 +40,7 @@ mod balance;
 pub(crate) mod catalog;
 mod changes;
 mod client;
+mod commit_batch;
 mod configure;
 pub(crate) mod copy;
 mod damage;
@@ -68,6 +69,8 @@ pub use client::{
     Pulling, ReadVersionReply, ReadVersionRequest, Refused, SectionEntry, Status, StatusReply,
     StreamState, Trim, Trimmed,
 };
+#[doc(hidden)]
+pub use commit_batch::CommitBatch;
 pub use configure::{Configure, Degraded, DegradedReason};
 pub use copy::{CatchUp, CaughtUp, Copied, CopiedTrim, CopiedWithEvictions, Copy, SizedCopy};
 #[doc(hidden)]
@@ -271,6 +274,7 @@ messages! {
     191 VersionReplyWithDeletions Control boxed,
     200 DurableWithoutReaders Commit,
     201 KafkaCommit Commit boxed,
+    210 CommitBatch Commit boxed,
 }
 
 impl Message {

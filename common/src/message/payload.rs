@@ -15,6 +15,7 @@ impl Message {
         match self {
             Self::CommitRequest(body) => body.payload.clone(),
             Self::AppendBatch(body) => body.request.payload.clone(),
+            Self::CommitBatch(body) => body.request.payload.clone(),
             Self::KafkaCommit(body) => body.request.payload.clone(),
             Self::Push(body) => body.payload.clone(),
             Self::Pulled(body) => body.payload.clone(),
@@ -46,6 +47,12 @@ impl Message {
         match &mut self {
             Self::CommitRequest(body) => body.payload = payload.into(),
             Self::AppendBatch(body) => body.request.payload = payload.into(),
+            // Memory limits count only the request.
+            Self::CommitBatch(body) if body.indexes.len() > body.request.sections.len() => {
+                let error = std::io::Error::other("the batch has more indexes than sections");
+                return Err(Error::new(error));
+            }
+            Self::CommitBatch(body) => body.request.payload = payload.into(),
             Self::KafkaCommit(body) => body.request.payload = payload.into(),
             Self::Push(body) => body.payload = payload.into(),
             Self::Pulled(body) => body.payload = payload.into(),

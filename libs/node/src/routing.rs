@@ -300,6 +300,7 @@ const fn is_for_clients(message: &Message) -> bool {
         message,
         Message::CommitRequest(_)
             | Message::AppendBatch(_)
+            | Message::CommitBatch(_)
             | Message::KafkaCommit(_)
             | Message::ReadVersionRequest(_)
             | Message::Pull(_)
@@ -324,6 +325,7 @@ pub const fn request_of(message: &Message) -> RequestId {
     match message {
         Message::CommitRequest(request) => request.request,
         Message::AppendBatch(batch) => batch.request.request,
+        Message::CommitBatch(batch) => batch.request.request,
         Message::KafkaCommit(commit) => commit.request.request,
         Message::ReadVersionRequest(request) => request.request,
         Message::Pull(request) => request.request,

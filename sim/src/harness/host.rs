@@ -46,7 +46,9 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(state: Rc<State>, node: NodeId, started: Moment, rng: &mut Prng) -> Self {
-        let ((tasks, session), slot) = (Tasks::new(rng), state.slot(node));
+        let ((mut tasks, session), slot) = (Tasks::new(rng), state.slot(node));
+        // A forced fault should hit one transaction.
+        tasks.has_bursts = false;
         slot.executor.replace(Rc::downgrade(&tasks.executor));
         state.context.recorder.record(started, Row::Process(node), Kind::Start, "starts");
         if let Some(body) = slot.body() {
@@ -90,10 +92,8 @@ impl Host {
         } else {
             self.tasks.run(cx, session, || context.count_operation());
             cx.out.retain(|output| {
-                let Output::Send { to, message: Message::CommitRequest(request), .. } = output
-                else {
-                    return true;
-                };
+                let Output::Send { to, message, .. } = output else { return true };
+                let Some(request) = message.commit_request() else { return true };
                 self.handle_request((session.me_at(to.node).incarnation, to.role), request);
                 // The session retransmits it, by when the rival has committed.
                 self.slot.open_rivals.get() == 0

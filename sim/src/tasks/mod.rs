@@ -24,6 +24,8 @@ pub(crate) struct Tasks {
     pub(crate) executor: Rc<Executor>,
     /// Changes each result before its task gets it.
     pub(crate) alter: fn(&mut Answer),
+    /// Whether commits that are ready together may share a request, as in the async client.
+    pub(crate) has_bursts: bool,
     jobs: Jobs,
     calls: BTreeMap<CallId, Responder>,
     last_call: CallId,
@@ -38,6 +40,7 @@ impl Tasks {
             Self {
                 executor,
                 alter: |_| {},
+                has_bursts: true,
                 jobs,
                 calls: BTreeMap::new(),
                 last_call: CallId(0),
@@ -59,12 +62,16 @@ impl Tasks {
             if !self.executor.run(cx.now, cx.wall) && round > 0 {
                 break;
             }
+            if self.has_bursts {
+                session.begin_burst();
+            }
             while let Some(Some(job)) = self.jobs.next().now_or_never() {
                 self.last_call.0 += 1;
                 on_call();
                 let call = self.last_call;
                 self.calls.extend(job.run(session, cx, call).map(|responder| (call, responder)));
             }
+            session.end_burst(cx);
         }
         self.armed.take_if(|at| *at <= cx.now);
         if let Some(at) = self.executor.next_timer().filter(|at| self.armed != Some(*at)) {

@@ -230,7 +230,7 @@ impl Writer {
             Some(14) => self.keep(cx, io),
             Some(15) => self.begin_deletion(cx, io),
             _ if io.shared.borrow().has_batches_and_jobs() && io.rng.chance(1, 2) => {
-                self.append_burst(cx, io, mix)
+                self.burst(cx, io, |io| events(io, mix))
             }
             _ => {
                 let mut plan = events(io, mix);
@@ -242,11 +242,11 @@ impl Writer {
         }
     }
 
-    /// Appends that the session may send as a batch.
-    fn append_burst(&mut self, cx: &mut Cx<'_>, io: &mut Io, mix: &Mix) {
+    /// Transactions that the session may send as a batch.
+    fn burst(&mut self, cx: &mut Cx<'_>, io: &mut Io, draw: impl Fn(&mut Io) -> Plan) {
         io.session.begin_burst();
         for _ in 0..io.rng.between(2, 4) {
-            let plan = events(io, mix);
+            let plan = draw(io);
             self.submit(cx, io, plan);
         }
         io.session.end_burst(cx);
@@ -457,6 +457,14 @@ impl Writer {
             return;
         }
         let plan = match next {
+            Next::Points | Next::Skew
+                if io.shared.borrow().has_batches_and_jobs() && io.rng.chance(1, 2) =>
+            {
+                return self.burst(cx, io, |io| {
+                    let draw = *io.rng.pick(&[points, points, skew, ranges]);
+                    draw(io, &mix, version)
+                });
+            }
             Next::Points => points(io, &mix, version),
             Next::Ranges => ranges(io, &mix, version),
             Next::Skew => skew(io, &mix, version),

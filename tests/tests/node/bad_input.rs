@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::async_client::Client;
 use client::{Error, Transaction};
 use common::message::{
-    Announce, AppendBatch, CommitKind, CommitOutcome, CommitRequest, Confirm, Hello, Lock, Message,
-    Pull, Push, Recruited, SectionEntry, Status, VersionRequest,
+    Announce, AppendBatch, CommitBatch, CommitKind, CommitOutcome, CommitRequest, Confirm, Hello,
+    Lock, Message, Pull, Push, Recruited, SectionEntry, Status, VersionRequest,
 };
 use common::record::Record;
 use common::transport::{CloseCode, Lane};
@@ -74,6 +74,31 @@ fn a_client_is_told_what_is_wrong_with_its_request() {
         client.close().await;
     });
     node.stop();
+}
+
+#[test]
+fn a_batch_must_number_its_sections_in_order() {
+    let (node, _directory) = node(SMALL_FILES);
+    run(async {
+        let stream = node.client().await.create_stream("orders").await.unwrap();
+        let mut peer = Peer::greeted(&node, 1 << 63).await;
+        let all = [&[][..], &[0], &[0, 0], &[0, 2], &[1, 2], &[0, u16::MAX], &[0, 1]];
+        for (number, indexes) in (1..).zip(all) {
+            let mut request = commit(number, stream);
+            request.sections.extend_from_within(..);
+            request.payload.push(request.payload.contiguous());
+            let batch = CommitBatch { request, indexes: indexes.into() };
+            let frame = wire::encode(&peer.envelope(Role::Proxy(0), batch));
+            peer.write(Lane::Commit, &frame.to_bytes()).await;
+            let Message::CommitReply(reply) = peer.receive(Lane::Commit).await else { panic!() };
+            let code = match reply.outcome {
+                CommitOutcome::Committed { .. } => None,
+                CommitOutcome::Refused(why) => Some(why.code()),
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(code, (indexes != [0, 1]).then_some(Code::Malformed), "{indexes:?}");
+        }
+    });
 }
 
 #[test]

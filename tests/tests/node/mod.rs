@@ -2,6 +2,7 @@
 
 mod append_batches;
 mod bad_input;
+mod commit_batches;
 mod corrupt;
 mod filter;
 mod http;

@@ -1,4 +1,4 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, and 11 to 13.
+//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, and 11 to 14.
 
 use common::archive::{ArchiveId, Eviction};
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
@@ -23,6 +23,7 @@ const FRAMES_9: &[u8] = include_bytes!("../../data/formats/protocol-9");
 const FRAMES_11: &[u8] = include_bytes!("../../data/formats/protocol-11");
 const FRAMES_12: &[u8] = include_bytes!("../../data/formats/protocol-12");
 const FRAMES_13: &[u8] = include_bytes!("../../data/formats/protocol-13");
+const FRAMES_14: &[u8] = include_bytes!("../../data/formats/protocol-14");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -192,6 +193,21 @@ fn the_frames_of_protocol_13_are_frozen() {
         [Some(durable.into()), Some(request.into())]
     );
     assert_eq!(frames(full, 13), FRAMES_13);
+}
+
+#[test]
+fn the_frames_of_protocol_14_are_frozen() {
+    use common::message::{CommitBatch, CommitKind, CommitRequest, SectionEntry};
+    let mut request = CommitRequest::empty(CommitKind::User, RequestId(7));
+    request.payload.push("records".into());
+    let section = |id| SectionEntry { stream: StreamId(id), record_count: 1, bytes: 2 };
+    request.sections = [16, 17, 16].map(section).into();
+    let batch = |indexes| Message::from(CommitBatch { request: request.clone(), indexes });
+    assert_eq!(frames([batch(vec![0, 0, 1])], 14), FRAMES_14);
+
+    let (at, message) = (PEER.endpoint(Role::Client), batch(vec![0, 0, 1, 2]));
+    let too_long = wire::encode(&Envelope { from: at, to: at, epoch: Epoch(1), message });
+    assert!(wire::decode(&too_long.to_bytes(), PEER, PEER.node).is_err());
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

@@ -1,6 +1,8 @@
 //! Finds the outcome of a commit by its id, and then its offsets.
 
+use core::iter::repeat;
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::message::{CommitOutcome, FoundId, FoundSection, IdFound, Message};
@@ -137,7 +139,7 @@ impl Session {
         if let Some(repeat) = commit.repeat.as_ref().filter(|_| !commit.is_in_doubt) {
             repeat.set();
         }
-        if commit.is_append_batch() {
+        if commit.is_batch() {
             cx.mark(Mark::AppendBatchFound);
         }
         self.locate(cx, key, found, 0);
@@ -230,7 +232,7 @@ impl Session {
             && entry.stream == found.sections[place].stream
             && let Some(body) = pulled.payload.slice(0, entry.bytes as usize)
         {
-            fill_offsets(&mut found, self.commits[&key].is_append_batch(), entry, &body);
+            fill_offsets(&mut found, &self.commits[&key].section_indexes(), entry, &body);
         }
         self.locate(cx, key, found, place + 1);
     }
@@ -248,10 +250,10 @@ impl Session {
     }
 }
 
-/// Takes the offsets of a commit's sections from the block of one stream.
+/// Takes the offsets of a commit's sections from the block of one stream. Only a batch has `indexes`.
 fn fill_offsets(
     found: &mut FoundId,
-    is_append_batch: bool,
+    indexes: &[u16],
     entry: &common::message::PulledBlock,
     body: &bytes::Bytes,
 ) {
@@ -259,14 +261,10 @@ fn fill_offsets(
     let Ok(block) = Block::check(version, <_>::default(), entry, body, &Arc::default()) else {
         return;
     };
-    for (offset, section) in block.sections() {
-        let own = match section.index.checked_sub(index) {
-            Some(after) if is_append_batch => found.sections.get_mut(usize::from(after)),
-            Some(0) => found.sections.iter_mut().find(|own| own.stream == entry.stream),
-            _ => None,
-        };
-        if let Some(own) = own {
-            own.base_offset = Some(offset);
+    let offsets = BTreeMap::from_iter(block.sections().map(|(offset, of)| (of.index, offset)));
+    for (own, after) in found.sections.iter_mut().zip(indexes.iter().chain(repeat(&0))) {
+        if own.stream == entry.stream {
+            own.base_offset = offsets.get(&(index + after)).copied().or(own.base_offset);
         }
     }
 }

@@ -3,7 +3,10 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use common::message::{AppendBatch, CommitKind, CommitRequest, FoundId, IdFound, KafkaCommit};
+use common::message::{
+    AppendBatch, CommitBatch, CommitKind, CommitRequest, FoundId, IdFound, KafkaCommit,
+};
+use common::transaction::is_only_appends;
 use common::{
     Backoff, Code, Cx, Endpoint, Epoch, IdempotencyId, Message, Refusal, RequestId, StreamId, Time,
     Version,
@@ -11,6 +14,7 @@ use common::{
 
 use crate::Error;
 use crate::session::call_start::CallStart;
+use crate::session::cluster::Batching;
 use crate::session::ids::{CallId, Key, LaneId, Owner};
 use crate::transaction::{IdChoice, Repeat, Sealed};
 
@@ -18,8 +22,8 @@ use crate::transaction::{IdChoice, Repeat, Sealed};
 #[derive(Clone, Debug)]
 pub(in crate::session) struct Commit {
     pub(super) owner: Owner,
-    /// In an append batch, the call of each section, and its part of `bytes`. They get the result.
-    pub(super) appends: Vec<(CallId, u64)>,
+    /// The calls of a batch, which get the result. Empty for a single transaction.
+    pub(super) members: Vec<(CallId, Box<Sealed>)>,
     pub(in crate::session) lane: Option<LaneId>,
     /// Has the id and the read version of the current attempt, but no request numbers.
     pub(super) request: CommitRequest,
@@ -115,7 +119,7 @@ impl Commit {
             deadline,
             phase: Phase::Send,
             backoff: Backoff::default(),
-            appends: Vec::new(),
+            members: Vec::new(),
             attempts: 0,
             timeouts: 0,
             fenced: false,
@@ -127,8 +131,23 @@ impl Commit {
         }
     }
 
-    pub(super) const fn is_append_batch(&self) -> bool {
-        !self.appends.is_empty()
+    pub(super) const fn is_batch(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// What a proxy must take to get this request.
+    pub(super) fn batching(&self) -> Batching {
+        if self.is_batch() {
+            batching_of(&self.request, self.members.len())
+        } else {
+            Batching::None
+        }
+    }
+
+    /// For each section of a batch, the index of its transaction.
+    pub(super) fn section_indexes(&self) -> Vec<u16> {
+        let sizes = self.members.iter().map(|(_, of)| of.request.sections.len());
+        (0..).zip(sizes).flat_map(|(index, size)| core::iter::repeat_n(index, size)).collect()
     }
 
     pub(in crate::session) const fn bytes(&self) -> u64 {
@@ -157,12 +176,11 @@ impl Commit {
         let mut request = CommitRequest { request: number, answered_below, ..self.request.clone() };
         // The report distinguishes a conflict on the id from a conflict on the caller's reads.
         request.report_conflicts |= self.has_callers_id() || self.fenced;
-        if self.is_append_batch() {
-            AppendBatch::new(request).into()
-        } else if self.kafka_batches.is_empty() {
-            request.into()
-        } else {
-            KafkaCommit { request, batches: self.kafka_batches.clone() }.into()
+        match self.batching() {
+            Batching::All => CommitBatch { request, indexes: self.section_indexes() }.into(),
+            Batching::Appends => AppendBatch::new(request).into(),
+            Batching::None if self.kafka_batches.is_empty() => request.into(),
+            Batching::None => KafkaCommit { request, batches: self.kafka_batches.clone() }.into(),
         }
     }
 
@@ -185,4 +203,10 @@ impl Commit {
     pub(super) const fn has_callers_id(&self) -> bool {
         !matches!(self.id, IdChoice::Session | IdChoice::None)
     }
+}
+
+/// What a proxy must take to get the `count` transactions of this request in a batch.
+pub(super) fn batching_of(request: &CommitRequest, count: usize) -> Batching {
+    let are_appends = request.sections.len() == count && is_only_appends(request);
+    if are_appends { Batching::Appends } else { Batching::All }
 }

@@ -117,6 +117,7 @@ impl<'a> Judge<'a> {
             Message::ReadVersionRequest(_) => Ok(()),
             Message::CommitRequest(request) => self.commit(request),
             Message::AppendBatch(batch) => self.commit(&batch.request),
+            Message::CommitBatch(batch) => self.commit(&batch.request),
             Message::FindId(_) => {
                 require(grants.commits(), || Denied::of("read", "idempotency ids"))
             }

@@ -71,7 +71,7 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
     "millrace_commits_total": Counter(status.counters.commits),
         "Commits acknowledged";
     "millrace_conflicts_total": Counter(status.counters.conflicts),
-        "Transactions that resolvers refused";
+        "Commit requests that resolvers refused";
     "millrace_versions_total": Counter(status.counters.versions),
         "Versions issued";
     "millrace_refusals_total": Counter(status.counters.refusals),

@@ -1,0 +1,68 @@
+//! The keys that a batch writes so far, so that no transaction joins it that has read one of them (I28).
+
+use common::message::CommitRequest;
+use common::record::{Op, borrowed_records};
+use common::table::{is_truncate, stream_of_conflict_key};
+use common::transaction::SYSTEM_KEYS;
+use common::{RangeEnd, StreamId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const WORDS: usize = 512;
+/// Of a row's conflict key, before the row's own.
+const PREFIX_BYTES: usize = 1 + size_of::<StreamId>();
+
+/// A Bloom filter with one hash. A false match only ends the batch.
+pub(super) struct WrittenKeys([u64; WORDS]);
+
+impl WrittenKeys {
+    pub(super) const fn new() -> Self {
+        Self([0; WORDS])
+    }
+
+    /// Includes the keys that a proxy adds, as if every stream were a table.
+    pub(super) fn add(&mut self, request: &CommitRequest) {
+        for range in request.writes.iter() {
+            if range.end != RangeEnd::Point {
+                return self.0.fill(u64::MAX);
+            }
+            self.set(bit_of_conflict_key(range.begin));
+        }
+        let payload = request.payload.to_slice();
+        let mut rest = &payload[..];
+        for section in &request.sections {
+            let records = rest.split_off(..section.bytes as usize).expect("it is sealed");
+            for record in borrowed_records(records).flatten() {
+                if record.op != Op::Append {
+                    self.set(bit_of(section.stream, record.key));
+                } else if is_truncate(&record) {
+                    return self.0.fill(u64::MAX);
+                }
+            }
+        }
+    }
+
+    /// A range may hold any key, and a proxy adds writes of system keys.
+    pub(super) fn may_be_read_by(&self, request: &CommitRequest) -> bool {
+        request.reads.iter().any(|range| {
+            let (word, mask) = bit_of_conflict_key(range.begin);
+            range.end != RangeEnd::Point || range.begin >= SYSTEM_KEYS || self.0[word] & mask != 0
+        })
+    }
+
+    const fn set(&mut self, (word, mask): (usize, u64)) {
+        self.0[word] |= mask;
+    }
+}
+
+fn bit_of_conflict_key(key: &[u8]) -> (usize, u64) {
+    match stream_of_conflict_key(key) {
+        Some(stream) => bit_of(stream, &key[PREFIX_BYTES..]),
+        None => bit_of(StreamId(0), key),
+    }
+}
+
+/// A word's index, and a mask.
+fn bit_of(stream: StreamId, key: &[u8]) -> (usize, u64) {
+    let hash = xxh3_64_with_seed(key, stream.0);
+    ((hash / 64) as usize % WORDS, 1 << (hash % 64))
+}
