@@ -43,6 +43,7 @@
 mod batch;
 pub(super) mod batch_limit;
 mod find;
+mod merge;
 pub(super) mod state;
 mod written_keys;
 
@@ -488,7 +489,7 @@ impl Session {
             self.batch_limit.grow(commit.members.len().max(1));
         }
         if commit.is_batch() {
-            return self.finish_batch(cx, *commit, result);
+            return self.finish_batch(cx, &commit, result);
         }
         let result = result.map(Response::Committed);
         match commit.lane {

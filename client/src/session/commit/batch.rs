@@ -6,16 +6,17 @@
 
 use core::time::Duration;
 
-use common::message::{CommitKind, CommitRequest};
+use common::message::CommitRequest;
 use common::transaction::fits_batch;
-use common::{Class, Code, Cx, LogBug, Mark, Position, Ranges, RequestId, Version};
+use common::{Class, Code, Cx, LogBug, Mark, Position, Version};
 
 use super::batch_limit::TRANSACTIONS_MAX;
+use super::merge::{Member, merge, split};
 use super::state::{Commit, batching_of};
 use super::written_keys::WrittenKeys;
 use crate::Error;
 use crate::session::cluster::Batching;
-use crate::session::ids::{CallId, Owner};
+use crate::session::ids::Owner;
 use crate::session::results::{Committed, Response};
 use crate::session::state::{Session, Task, Waiting};
 use crate::transaction::{IdChoice, Sealed};
@@ -52,14 +53,17 @@ impl Session {
     pub(in crate::session) fn start_batch(&mut self, cx: &mut Cx<'_>) -> bool {
         let count @ 2.. = self.next_batch_size(cx) else { return false };
         let Waiting { call: first, began, .. } = self.waiting[0];
-        let members = Vec::from_iter(self.waiting.drain(..count).map(|waiting| {
-            let Task::Commit(sealed, _) = waiting.task else { unreachable!("it was counted") };
-            self.in_flight.insert(waiting.call, ());
-            (waiting.call, sealed)
-        }));
+        let (mut members, mut all) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for Waiting { call, task, .. } in self.waiting.range(..count) {
+            let Task::Commit(sealed, _) = task else { unreachable!("it was counted") };
+            self.in_flight.insert(*call, ());
+            members.push(Member::new(*call, sealed));
+            all.push(&**sealed);
+        }
+        let merged = merge(&all);
+        self.waiting.drain(..count);
         let deadline = began.at.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
-        let mut commit =
-            Commit::new(cx, Owner::Call(first), None, merge(&members), (deadline, began));
+        let mut commit = Commit::new(cx, Owner::Call(first), None, merged, (deadline, began));
         commit.members = members;
         self.insert_commit(cx, commit);
         true
@@ -95,11 +99,11 @@ impl Session {
     pub(super) fn finish_batch(
         &mut self,
         cx: &mut Cx<'_>,
-        batch: Commit,
+        batch: &Commit,
         result: Result<Committed, Error>,
     ) {
         match result {
-            Ok(committed) => self.complete_members(cx, &batch, &committed),
+            Ok(committed) => self.complete_members(cx, batch, &committed),
             Err(error) if may_concern_one(&error) => {
                 match error.code() {
                     // The node's limits are below this client's.
@@ -113,7 +117,7 @@ impl Session {
                 self.split_batch(cx, batch, &error);
             }
             Err(error) => {
-                batch.members.iter().for_each(|(call, _)| self.complete(*call, Err(error.clone())))
+                batch.members.iter().for_each(|of| self.complete(of.call, Err(error.clone())))
             }
         }
     }
@@ -121,11 +125,11 @@ impl Session {
     fn complete_members(&mut self, cx: &mut Cx<'_>, batch: &Commit, all: &Committed) {
         let mut rest = &all.offsets[..];
         assert_eq!(rest.len(), batch.request.sections.len(), "the offsets at {}", all.position);
-        for ((call, member), after) in batch.members.iter().zip(0..) {
+        for (member, after) in batch.members.iter().zip(0..) {
             let position = Position { index: all.position.index + after, ..all.position };
-            let offsets = rest.split_off(..member.request.sections.len()).expect("they add up");
+            let offsets = rest.split_off(..member.section_count).expect("they add up");
             let own = Committed { position, commit_time: all.commit_time, offsets: offsets.into() };
-            self.complete(*call, Ok(Response::Committed(own)));
+            self.complete(member.call, Ok(Response::Committed(own)));
         }
         if batch.pinned {
             cx.mark(Mark::BatchWithReadsCommitted);
@@ -133,10 +137,10 @@ impl Session {
     }
 
     /// The batch has not committed and never will (I16). The members whose reads have conflicted fail.
-    fn split_batch(&mut self, cx: &mut Cx<'_>, batch: Commit, error: &Error) {
+    fn split_batch(&mut self, cx: &mut Cx<'_>, batch: &Commit, error: &Error) {
         let lost = if let Error::Retry { conflicts, .. } = error { &conflicts[..] } else { &[] };
         let mut reads = 0..0;
-        for (call, member) in batch.members {
+        for (call, member) in split(&batch.request, &batch.members) {
             reads = reads.end..reads.end + member.request.reads.len() as u32;
             let own = lost.iter().filter(|read| reads.contains(read));
             let mut conflicts = Vec::from_iter(own.map(|read| read - reads.start));
@@ -151,7 +155,7 @@ impl Session {
                     cx,
                     Owner::Call(call),
                     None,
-                    *member,
+                    member,
                     (batch.deadline, batch.began),
                 );
             } else {
@@ -193,27 +197,6 @@ fn count_independent<'a>(mut members: impl Iterator<Item = &'a Sealed>) -> usize
         !written.may_be_read_by(&next.request)
     });
     1 + later.count()
-}
-
-fn merge(members: &[(CallId, Box<Sealed>)]) -> Sealed {
-    let requests = || members.iter().map(|(_, member)| &member.request);
-    let bytes = members.iter().map(|(_, member)| member.bytes).sum();
-    let mut records = Vec::with_capacity(bytes as usize);
-    requests()
-        .flat_map(|of| of.payload.pieces())
-        .for_each(|piece| records.extend_from_slice(piece));
-    let first = &members[0].1;
-    let request = CommitRequest {
-        read_version: first.request.read_version,
-        report_conflicts: first.pinned,
-        reads: Ranges::from_ranges(requests().flat_map(|of| of.reads.iter())),
-        writes: Ranges::from_ranges(requests().flat_map(|of| of.writes.iter())),
-        sections: requests().flat_map(|of| &of.sections).copied().collect(),
-        payload: bytes::Bytes::from(records).into(),
-        ..CommitRequest::empty(CommitKind::User, RequestId::ZERO)
-    };
-    let (id, pinned) = (IdChoice::Session, first.pinned);
-    Sealed { request, kafka_batches: Vec::new(), id, repeat: None, pinned, bytes }
 }
 
 /// Whether the batch has certainly not committed, and some of its members might on their own. A full disk

@@ -12,10 +12,11 @@ use common::{
     Version,
 };
 
+use super::merge::Member;
 use crate::Error;
 use crate::session::call_start::CallStart;
 use crate::session::cluster::Batching;
-use crate::session::ids::{CallId, Key, LaneId, Owner};
+use crate::session::ids::{Key, LaneId, Owner};
 use crate::transaction::{IdChoice, Repeat, Sealed};
 
 /// A transaction and the progress of its commit.
@@ -23,7 +24,7 @@ use crate::transaction::{IdChoice, Repeat, Sealed};
 pub(in crate::session) struct Commit {
     pub(super) owner: Owner,
     /// The calls of a batch, which get the result. Empty for a single transaction.
-    pub(super) members: Vec<(CallId, Box<Sealed>)>,
+    pub(super) members: Vec<Member>,
     pub(in crate::session) lane: Option<LaneId>,
     /// Has the id and the read version of the current attempt, but no request numbers.
     pub(super) request: CommitRequest,
@@ -146,7 +147,7 @@ impl Commit {
 
     /// For each section of a batch, the index of its transaction.
     pub(super) fn section_indexes(&self) -> Vec<u16> {
-        let sizes = self.members.iter().map(|(_, of)| of.request.sections.len());
+        let sizes = self.members.iter().map(|member| member.section_count);
         (0..).zip(sizes).flat_map(|(index, size)| core::iter::repeat_n(index, size)).collect()
     }
 
