@@ -22,8 +22,8 @@ use futures_channel::{mpsc, oneshot};
 use crate::session::{CallId, PullerId, Response, Session};
 use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
 
-/// An attempt to open or create a stream fails if another client deletes it just then.
-const ENSURE_ATTEMPTS_MAX: u32 = 32;
+/// An attempt to open, create or change a stream can lose to another client's change of the catalog.
+const CATALOG_ATTEMPTS_MAX: u32 = 32;
 
 macro_rules! expect_response {
     ($response:expr, $variant:path) => {
@@ -278,7 +278,7 @@ impl SessionHandle {
 
     /// The stream of this name and kind, created if there is none.
     pub async fn ensure_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
-        for _ in 0..ENSURE_ATTEMPTS_MAX {
+        for _ in 0..CATALOG_ATTEMPTS_MAX {
             match self.create_of_kind(name.clone(), kind).await {
                 Err(error) if error.code() == Code::StreamExists => {}
                 created => return created,
@@ -306,6 +306,21 @@ impl SessionHandle {
     /// Sets how the stream's later records are stored. Fails with [`Code::Unsupported`] while a node runs a
     /// release without this setting.
     pub async fn set_compression(
+        &self,
+        stream: StreamId,
+        compression: Compression,
+    ) -> Result<(), Error> {
+        for _ in 1..CATALOG_ATTEMPTS_MAX {
+            match self.try_set_compression(stream, compression).await {
+                // A creation conflicts with changes of the streams that were created just before it.
+                Err(error) if error.code() == Code::Conflict => {}
+                result => return result,
+            }
+        }
+        self.try_set_compression(stream, compression).await
+    }
+
+    async fn try_set_compression(
         &self,
         stream: StreamId,
         compression: Compression,

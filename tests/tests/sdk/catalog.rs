@@ -12,6 +12,27 @@ use millrace_client::Start;
 use super::*;
 
 #[test]
+fn a_new_stream_can_be_compressed_and_deleted_while_others_are_created() {
+    with_node(async |node, _| {
+        let callers = (0..16).map(async |caller| {
+            let client = node.client().await;
+            for round in 0..10 {
+                let stream = client.create_stream(&format!("{caller}-{round}")).await.unwrap();
+                let (handle, zstd) = (client.handle(), common::packed::Compression::Zstd);
+                if round % 2 == 0 {
+                    handle.set_compression(stream, zstd).await.unwrap();
+                    let stored = handle.catalog(move |of| of.compression(stream)).await;
+                    assert_eq!(stored.unwrap(), zstd);
+                } else {
+                    handle.delete_internal(vec![stream]).await.unwrap();
+                }
+            }
+        });
+        join_all(callers).await;
+    });
+}
+
+#[test]
 fn clients_create_streams_at_once_without_conflicts() {
     with_node(async |node, _| {
         let clients = join_all((0..4).map(|_| node.client())).await;
