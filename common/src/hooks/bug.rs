@@ -180,7 +180,8 @@ bugs! {
     LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["workload"],
     ChangesUntracked "C02" "A log server reports no changes from before it began to track them." ["I26"],
     TrimPagesUnfinished "C03" "A source sends blocks before the last page of its trims." ["I13" "halted"],
-    BatchDependent "B03" "A client batches a transaction with one that writes what it read." ["O1" "workload"],
+    BatchDependent "B03" "A client batches a transaction with one that writes what it read."
+        ["O1" "workload"],
 }
 
 /// The set of active injected bugs.

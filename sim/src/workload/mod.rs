@@ -216,7 +216,7 @@ pub(crate) const fn principal(client: NodeId) -> u8 {
 pub type SharedHandle = Rc<RefCell<Shared>>;
 
 impl Shared {
-    /// Whether this seed has batches of commits and proxy jobs. It draws nothing, so that the other seeds, which
+    /// Whether this seed has commit batches and proxy jobs. It draws nothing, so that the other seeds, which
     /// include those in `scripts/verify`, keep their histories.
     pub(crate) const fn has_batches_and_jobs(&self) -> bool {
         self.seed % 3 == 2

@@ -7,8 +7,8 @@
 //!
 //! * **It does not read a drained socket.** With few packets in flight, every second call would find nothing,
 //!   on both sides of a commit. That costs 4 % of the latency of a single commit.
-//! * **It polls for room only while the send buffer is full.** The kernel reports room after every packet that
-//!   leaves, and each report would cost the thread a wake-up.
+//! * **It polls for room only while the send buffer is full.** The kernel reports room after every packet
+//!   that leaves, and each report would cost the thread a wake-up.
 //! * **Its buffers are small.** Quinn reserves room for 64 of the largest packets in each of its 32 buffers,
 //!   because the kernel may coalesce packets of one sender. But packets of the loopback's size are never
 //!   coalesced, and smaller ones only up to that size. So 2 MiB suffice, where quinn would take 128 MiB.
