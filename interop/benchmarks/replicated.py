@@ -23,22 +23,20 @@ LOADS = {
 
 
 def measure(context: Context) -> Iterator[Figures]:
-    builds = [("this", binary("release"), "quic"), ("this, TCP", binary("release"), "tcp")]
+    builds = [("this", binary("release"))]
     if context.options.baseline:
-        builds.append(("baseline", context.options.baseline.resolve(), "quic"))
+        builds.append(("baseline", context.options.baseline.resolve()))
     for round_index in range(context.options.rounds):
-        for name, path, transport in turns(builds, round_index):
+        for name, path in turns(builds, round_index):
             with scratch(context) as inner:
-                for figures in measure_cluster(inner, path, transport):
-                    yield dict(figures, build=name)
+                yield from (dict(figures, build=name) for figures in measure_cluster(inner, path))
 
 
-def measure_cluster(context: Context, path: Path, node_transport: str) -> Iterator[Figures]:
+def measure_cluster(context: Context, path: Path) -> Iterator[Figures]:
     """A build runs its own client, except for a table's batches, which 0.3.0's benchmark lacks."""
     directory = context.directory / "cluster"
     start = ("cluster", "start-local", "--nodes=3", "--replication=3", f"--dir={directory}", "-o", "json")
-    variable = f"MILLRACE_NODE_TRANSPORT={node_transport}"
-    cluster = Server(context, context.directory / "cluster.log", "env", variable, path, *start)
+    cluster = Server(context, context.directory / "cluster.log", path, *start)
     context.callback(cluster.kill, signal.SIGTERM)
     cluster.wait_until("serving", lambda: "{" in cluster.output())
     nodes = child_pids(cluster.process.pid)
