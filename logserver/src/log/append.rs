@@ -152,6 +152,13 @@ impl Appender {
         if is_closing && files.next_is_ready() && self.may_roll(cx, files) {
             let _ = self.roll(cx, store, files);
         }
+        // Proxies must hear of a full disk while the commits in flight still fit the last segment.
+        let active = self.active.and_then(|id| store.segments().get(&id));
+        if files.may_be_full(cx.knobs.segment_bytes)
+            && active.is_some_and(|of| of.at + self.gathering_bytes > of.file_bytes / 2)
+        {
+            return files.note_late(cx);
+        }
         let mut count = self.fitting_frames(store, cx.knobs.flush_bytes_max);
         if count == 0 {
             if !self.roll(cx, store, files) {
@@ -237,7 +244,7 @@ impl Appender {
         self.gathering_bytes + self.flight.map_or(0, |flight| flight.bytes)
     }
 
-    /// Whether frames wait because no segment has room for them.
+    /// Whether frames wait for a segment, or for the attempt to create one.
     pub(crate) fn waits_for_segment(&self) -> bool {
         self.flight.is_none() && !self.gathering.is_empty()
     }

@@ -52,7 +52,7 @@ pub(super) struct Files {
     free_bytes: u64,
     /// The disk was full, and the next attempt to create a spare waits for the timer.
     is_waiting: bool,
-    /// `Mark::SegmentLate` was already recorded for the current wait.
+    /// `Mark::SegmentLate` was already recorded for the active segment.
     is_late: bool,
 }
 
@@ -120,7 +120,7 @@ impl Files {
         id
     }
 
-    /// Records that a flush waits for the next segment.
+    /// Records that a flush waits for a file.
     pub(super) fn note_late(&mut self, cx: &mut Cx<'_>) {
         if !core::mem::replace(&mut self.is_late, true) {
             cx.mark(Mark::SegmentLate);
@@ -289,6 +289,15 @@ impl Files {
         self.spares.len() as u64 + self.free_bytes / segment_bytes >= SPARES_KEPT
     }
 
+    /// Whether the log is open, but knows of no room for a segment besides the reserved ones. The next
+    /// attempts to create a spare end this state.
+    pub(super) fn may_be_full(&self, segment_bytes: u64) -> bool {
+        let count =
+            self.spares.len() + self.recycling.len() + usize::from(self.next != Next::Missing);
+        self.state == LogState::Open
+            && count as u64 + self.free_bytes / segment_bytes <= SPARES_KEPT
+    }
+
     pub(super) const fn next_is_ready(&self) -> bool {
         matches!(self.next, Next::Ready(_))
     }
@@ -307,6 +316,7 @@ impl Files {
         let is_stocked = self.spares.len() as u64 >= spares_wanted(cx.knobs);
         if self.state == LogState::Full && is_stocked {
             self.state = LogState::Open;
+            self.is_waiting = false;
             cx.mark(Mark::DiskFreed);
             let detail = "there is room again: commits are taken".to_owned();
             cx.note(Note::Warning { code: "disk_freed", detail });

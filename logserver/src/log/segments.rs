@@ -11,10 +11,10 @@
 //! that a footer lists, and only trims change the blocks that are indexed on disk (see `disk_index`). A
 //! segment with few live blocks is rewritten by `compact`.
 //!
-//! All of this work uses the background lane, so a flush waits for a file only if none was ready
-//! (`Mark::SegmentLate`). The log detects a full disk when it cannot create a spare. It reports that at
-//! once, while the existing files still have room for the commits in flight. It reports that it is open again
-//! when it has all its spares.
+//! All of this work uses the background lane, so a flush seldom waits for a file (`Mark::SegmentLate`). The
+//! log detects a full disk when it cannot create a spare. If the last known free space predicts that, flushes
+//! wait for the attempt once the active segment is half full. The other half is for the commits in flight.
+//! The log reports that it is open again when it has all its spares.
 
 use std::collections::BTreeSet;
 

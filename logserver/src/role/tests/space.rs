@@ -1,7 +1,7 @@
 //! Tests of a full disk, and of the lifecycle of segment files.
 
 use common::message::{Announce, LogState, Trim};
-use common::{Knobs, Mark, RequestId, StreamId, Version};
+use common::{Event, Knobs, Mark, RequestId, StreamId, Version};
 
 use crate::testing::MemoryDisk;
 use crate::testing::rig::{JUMP, Rig, client, proxy, push};
@@ -48,6 +48,38 @@ fn a_full_disk_is_announced_and_opens_again_after_trims() {
     assert!(durables.iter().any(|durable| durable.state == LogState::Open));
     assert_eq!(rig.server.status().durable.0, version, "what waited went on by itself");
     assert!(rig.marks.contains(&Mark::DiskFreed) && rig.marks.contains(&Mark::SegmentRecycled));
+}
+
+#[test]
+fn a_writer_that_outruns_the_creation_of_spares_hears_of_a_full_disk_in_time() {
+    for segments in 5..10 {
+        let (mut rig, mut version) = (rig(segments), 0);
+        for _ in 0..3 {
+            while rig.durables().last().is_none_or(|durable| durable.state == LogState::Open) {
+                rig.push(1, push(version, version + 10, &[(17, 1, 20_000)]));
+                version += 10;
+                flush_ahead_of_background(&mut rig, version);
+            }
+            let through = Version(version);
+            rig.send(proxy(), 1, Announce { known_committed: through });
+            rig.send(
+                client(),
+                1,
+                Trim { request: RequestId(version), stream: StreamId(17), through },
+            );
+            rig.settle();
+            assert_eq!(rig.durables().last().map(|durable| durable.state), Some(LogState::Open));
+        }
+    }
+}
+
+fn flush_ahead_of_background(rig: &mut Rig, version: u64) {
+    while rig.server.status().durable.0 < version {
+        match rig.disk.complete_log_lane() {
+            Some(completion) => rig.event(Event::Disk(completion)),
+            None => assert!(rig.disk_step(), "{version} is stuck"),
+        }
+    }
 }
 
 #[test]
