@@ -127,13 +127,19 @@ pub struct Outcome {
 /// Runs a seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    run_config(Config::draw(Randomness::new(seed)), options)
+    run_config(native_config(seed), options)
 }
 
 /// Runs a seed with a configuration of its own.
 #[must_use]
 pub fn run_config(config: Config, options: &Options) -> Outcome {
     run_with(config, options, Run::through_all_phases)
+}
+
+fn native_config(seed: u64) -> Config {
+    let mut config = Config::draw(Randomness::new(seed));
+    old_rebuild::sometimes_prepare(&mut config);
+    config
 }
 
 fn run_with(
@@ -349,7 +355,10 @@ impl Run {
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
         self.through_chaos()?;
-        if self.config.seed.is_multiple_of(3) {
+        if self.config.rates.configure_ms == old_rebuild::CONFIGURE_MS {
+            self.request_more_replicas()?;
+            self.begin_old_rebuild()?;
+        } else if self.config.seed.is_multiple_of(3) {
             self.begin_old_rebuild()?;
         }
         self.through_end()

@@ -177,7 +177,7 @@ bugs! {
         ["I24" "I21" "archive" "workload"],
     EvictedUnshared "E09" "A log server evicts to an archive that another node cannot read." ["I24"],
     EvictedUnverified "E10" "A log server evicts blocks whose object is lost or damaged." ["I23"],
-    LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["workload"],
+    LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["I30"],
     ChangesUntracked "C02" "A log server reports no changes from before it began to track them." ["I26"],
     TrimPagesUnfinished "C03" "A source sends blocks before the last page of its trims." ["I13" "halted"],
     BatchDependent "B03" "A client batches a transaction with one that writes what it read."

@@ -28,7 +28,7 @@ type Decided = (WriteResponse, Option<Position>);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FirstRead {
     Latest,
-    /// It needs no round trip. The resolvers prove the reads current, so only a commit counts (I4).
+    /// It needs no round trip. The resolvers prove the reads current, so only a commit counts (I29).
     LastCommit,
 }
 

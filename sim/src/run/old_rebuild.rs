@@ -1,18 +1,47 @@
 //! Leaves the register as a leader of 0.2.0 does when it begins to rebuild a log for a change of placement.
 //! The leaders of the run must finish or withdraw that rebuild, as they would after an upgrade.
 
-use common::NodeId;
+use common::configuration::Reconfiguration;
 use common::register::RegisterState;
+use common::{NodeId, Prng};
 
 use super::{LOOK_MS, Run};
 use crate::disk::Crash;
 use crate::oracle::Violation;
+use crate::swarm::Config;
 
-/// The longest wait for an epoch without the log server.
+/// The longest wait for a change to begin, or for an epoch without the log server.
 const WAIT_MS_MAX: u64 = 2_000;
 pub(super) const OLD_REBUILD: &str = "configure.old_rebuild";
+/// No random change is planned at this rate, so the run's only change is the one with the rebuild.
+pub(super) const CONFIGURE_MS: u64 = 1 << 32;
+
+/// Makes some runs fit for a rebuild, which random layouts and faults almost never are.
+pub(super) fn sometimes_prepare(config: &mut Config) {
+    let layout = &config.layout;
+    let is_fit = layout.replication == 2 && layout.log_servers.len() >= 3;
+    if is_fit && !config.is_calm && Prng::derive(config.seed, OLD_REBUILD, 0).chance(1, 4) {
+        config.rates.spare_what_is_durable();
+        config.rates.lose_ms = 0;
+        config.rates.configure_ms = CONFIGURE_MS;
+    }
+}
 
 impl Run {
+    /// Gives every log server more streams, so that a rebuilt one serves while the others still copy.
+    pub(super) fn request_more_replicas(&mut self) -> Result<(), Violation> {
+        let mut wanted = Reconfiguration::default();
+        wanted.replication = Some(3);
+        self.request(wanted);
+        for _ in 0..WAIT_MS_MAX / LOOK_MS {
+            if self.world.register_state().membership.seats.configuration().change.is_some() {
+                break;
+            }
+            self.advance(LOOK_MS)?;
+        }
+        Ok(())
+    }
+
     /// Does nothing unless a change has a receiver, and the other replicas can be relied on.
     pub(super) fn begin_old_rebuild(&mut self) -> Result<(), Violation> {
         let is_harmed =

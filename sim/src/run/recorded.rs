@@ -1,10 +1,8 @@
 //! Runs that also record a timeline.
 
 use super::async_clients::{run_async, tables_phases};
-use super::{Options, Outcome, Run, Turn, run_with};
+use super::{Options, Outcome, Run, Turn, native_config, run_with};
 use crate::clock::Moment;
-use crate::random::Randomness;
-use crate::swarm::Config;
 use crate::timeline::{Recorder, Timeline};
 use crate::world::Happened;
 
@@ -30,7 +28,7 @@ pub enum Clients {
 pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome, Timeline) {
     let recorder = Recorder::default();
     let outcome = match clients {
-        Clients::Native => run_with(Config::draw(Randomness::new(seed)), options, |run| {
+        Clients::Native => run_with(native_config(seed), options, |run| {
             run.recorder = Some(recorder.clone());
             run.through_all_phases()
         }),

@@ -152,6 +152,6 @@ async fn assert_refusal_is_current(gateway: &Gateway, earlier_read: u64) -> Resu
         TransactRequest { conditions: vec![condition], writes: vec![write], ..<_>::default() };
     let WriteResponse { committed, version, .. } = gateway.transact(&Unrestricted, request).await?;
     assert!(!committed, "a false condition has committed at {version}");
-    assert!(version >= earlier_read, "I4: refused at {version}, after a read at {earlier_read}");
+    assert!(version >= earlier_read, "I29: refused at {version}, after a read at {earlier_read}");
     Ok(())
 }

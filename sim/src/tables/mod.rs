@@ -227,6 +227,7 @@ impl Application {
 
     /// A read of a damaged block fails until another replica is reachable or the block is restored.
     fn assert_transient(&self, error: &Error) {
+        assert!(error.code() != Code::UnknownStream, "I30: a lookup missed a creation: {error}");
         let is_damage = self.workload.may_rot
             && error.code() == Code::Corrupt
             && error.to_string().contains("in segment");
