@@ -225,17 +225,8 @@ impl Proxy {
     /// Handles one event, then advances the pipeline as far as possible.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         // A request cannot advance a batch that is already in flight.
-        let is_request = matches!(
-            event,
-            Event::Message {
-                message: Message::CommitRequest(_)
-                    | Message::AppendBatch(_)
-                    | Message::CommitBatch(_)
-                    | Message::KafkaCommit(_)
-                    | Message::ReadVersionRequest(_),
-                ..
-            }
-        );
+        let is_request = matches!(&event, Event::Message { message, .. }
+            if message.commit_request().is_some() || matches!(message, Message::ReadVersionRequest(_)));
         match event {
             Event::Message { from, epoch, message } => {
                 self.handle_message(cx, from, epoch, message)

@@ -13,7 +13,9 @@ pub const TABLE_SERVERS: usize = 2;
 pub const BOUND_BYTES_MAX: usize = 60_000;
 
 const KEYED: u8 = b's';
-const PREFIX_BYTES: usize = 1 + size_of::<u64>();
+/// Of a [`conflict_key`], before the record's key.
+#[doc(hidden)]
+pub const PREFIX_BYTES: usize = 1 + size_of::<u64>();
 /// A row must still fit a transaction when compaction copies it into a snapshot.
 const SNAPSHOT_OVERHEAD_BYTES: u64 = 1024;
 

@@ -322,11 +322,10 @@ const fn is_for_clients(message: &Message) -> bool {
 /// The request id for a refusal of this message; zero unless the message is a client's request.
 #[must_use]
 pub const fn request_of(message: &Message) -> RequestId {
+    if let Some(commit) = message.commit_request() {
+        return commit.request;
+    }
     match message {
-        Message::CommitRequest(request) => request.request,
-        Message::AppendBatch(batch) => batch.request.request,
-        Message::CommitBatch(batch) => batch.request.request,
-        Message::KafkaCommit(commit) => commit.request.request,
         Message::ReadVersionRequest(request) => request.request,
         Message::Pull(request) => request.request,
         Message::FindChanges(request) => request.request,

@@ -1,6 +1,6 @@
 //! Limits the size of batches with reads. One conflict costs all their transactions a round trip.
 //!
-//! A conflict halves the limit, and commits raise it slowly. At most about one transaction in thirty is then
+//! A conflict halves the limit, and commits raise it slowly. Fewer than one transaction in twelve is then
 //! sent twice, whatever the contention.
 
 /// Of any batch.

@@ -2,14 +2,12 @@
 
 use common::message::CommitRequest;
 use common::record::{Op, borrowed_records};
-use common::table::{is_truncate, stream_of_conflict_key};
+use common::table::{PREFIX_BYTES, is_truncate, stream_of_conflict_key};
 use common::transaction::SYSTEM_KEYS;
 use common::{RangeEnd, StreamId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const WORDS: usize = 512;
-/// Of a row's conflict key, before the row's own.
-const PREFIX_BYTES: usize = 1 + size_of::<StreamId>();
 
 /// A Bloom filter with one hash. A false match only ends the batch.
 pub(super) struct WrittenKeys([u64; WORDS]);
