@@ -14,20 +14,24 @@ use super::*;
 fn only_a_failed_condition_asks_for_a_read_version() {
     with_gateway(async |node, gateway, own| {
         put(&own, &own.table("t").await.unwrap(), "k", "0").await;
-        let me = own.session().with(|session, _| session.me_at(<_>::default()).node).await.unwrap();
-        let count = |name: &str| {
-            let (log, from) = (node.stderr(), format!("from={me}"));
-            log.lines().filter(|line| line.contains(&from) && line.contains(name)).count()
+        let me = log_field_of(&own).await;
+        let read_version_count = async || {
+            // The log lags, but is in order: wait for the line of a later client.
+            let later = log_field_of(&connect(node).await).await;
+            tests::wait_until(|| node.stderr().contains(&later));
+            let is_request =
+                |line: &&str| line.contains(&me) && line.contains("ReadVersionRequest");
+            node.stderr().lines().filter(is_request).count()
         };
         assert!(swap(gateway, "t", "0", "1").await.unwrap().committed);
-        let before = count("ReadVersionRequest");
+        let before = read_version_count().await;
         for number in 1..20 {
             let [old, new] = [number, number + 1].map(|of| of.to_string());
             assert!(swap(gateway, "t", &old, &new).await.unwrap().committed);
         }
-        assert_eq!(count("ReadVersionRequest"), before);
+        assert_eq!(read_version_count().await, before);
         assert!(!swap(gateway, "t", "0", "1").await.unwrap().committed);
-        assert!(count("ReadVersionRequest") > before);
+        assert!(read_version_count().await > before);
     });
 }
 
@@ -75,6 +79,12 @@ async fn swap(gateway: &Gateway, read: &str, old: &str, new: &str) -> Result<Wri
         ..<_>::default()
     };
     gateway.transact(&Unrestricted, request).await
+}
+
+/// Names the client in the node's log.
+async fn log_field_of(db: &Database) -> String {
+    let id = db.session().with(|session, _| session.me_at(<_>::default()).node).await.unwrap();
+    format!("from={id}")
 }
 
 /// The database is the gateway's own.

@@ -3,6 +3,7 @@
 mod api_cells;
 mod audit;
 mod backup;
+mod batches;
 mod cluster;
 mod http_cells;
 mod ids;
