@@ -29,8 +29,9 @@ def test_reads_see_committed_rows_under_own_writes(db, table):
     expected = [(b"", b""), (b"a", binary), ("é".encode(), b"4"), (b"\xff", b"3")]
     assert db.run(change) == db.run(lambda tx: tx.scan(table)) == expected
     assert table.memory_bytes > len(binary)
-    with pytest.raises(TypeError):
-        db.run(lambda tx: tx.get_many(table, "ab"))
+    for key in ("ab", b"ab", b""):
+        with pytest.raises(TypeError, match="not one key"):
+            db.run(lambda tx, key=key: tx.get_many(table, key))
 
 
 @pytest.mark.parametrize(

@@ -152,8 +152,8 @@ class Transaction(Writes):
         self, table: Table, keys: Iterable[Data], *, snapshot: bool = False
     ) -> list[bytes | None]:
         """The values of several keys, in their order. They share their round trips."""
-        if isinstance(keys, str):
-            raise TypeError("keys must be a collection of keys, not one str")
+        if isinstance(keys, (str, bytes, bytearray)):
+            raise TypeError("keys must be a collection of keys, not one key")
         return await wait(self._reader(snapshot).get_many(table, list(keys)))
 
     async def scan(
