@@ -13,6 +13,8 @@ use tokio::sync::mpsc;
 
 use super::FailoverArgs;
 
+/// Every log preallocates at least this many segments.
+const SPARES_MIN: u64 = 3;
 /// Nodes, log servers, copies.
 const SHAPE: (u64, u64, u64) = (5, 3, 2);
 /// How long one node is given to tell how it stands.
@@ -162,7 +164,9 @@ impl Drop for Cluster {
 /// The roles, if all of these are all nodes, which agree and lack nobody.
 fn whole(statuses: &[Value]) -> Option<Roles> {
     let epoch = statuses.first()?["epoch"].as_u64()?;
-    let agrees = |status: &Value| status["epoch"] == epoch && status["serving"] == true;
+    let agrees = |status: &Value| {
+        status["epoch"] == epoch && status["serving"] == true && has_spares(status)
+    };
     if statuses.len() as u64 != SHAPE.0 || !statuses.iter().all(agrees) {
         return None;
     }
@@ -177,4 +181,9 @@ fn whole(statuses: &[Value]) -> Option<Roles> {
         resolvers: ids("resolvers")?,
         log_servers,
     })
+}
+
+/// While five new nodes fill their first files with zeros, each flush on their shared disk takes over 20 ms.
+fn has_spares(status: &Value) -> bool {
+    status["log"]["spares"].as_u64().is_none_or(|count| count >= SPARES_MIN)
 }
