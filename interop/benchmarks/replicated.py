@@ -23,23 +23,42 @@ LOADS = {
 
 
 def measure(context: Context) -> Iterator[Figures]:
-    builds = [("this", binary("release"))]
+    builds = [("this", binary("release"), "quic"), ("this, TCP", binary("release"), "tcp")]
     if context.options.baseline:
-        builds.append(("baseline", context.options.baseline.resolve()))
+        builds.append(("baseline", context.options.baseline.resolve(), "quic"))
     for round_index in range(context.options.rounds):
-        for name, path in turns(builds, round_index):
+        for name, path, transport in turns(builds, round_index):
             with scratch(context) as inner:
-                yield from (dict(figures, build=name) for figures in measure_cluster(inner, path))
+                directory = inner.directory / "cluster"
+                nodes = start_cluster(inner, path, directory, transport)
+                for figures in measure_cluster(inner, path, directory, nodes):
+                    yield dict(figures, build=name)
 
 
-def measure_cluster(context: Context, path: Path) -> Iterator[Figures]:
+def start_cluster(context: Context, path: Path, directory: Path, transport: str) -> list[int]:
+    """Returns the nodes' pids. `start-local` only creates the cluster, because it cannot set a transport."""
+    create = ("cluster", "start-local", "--nodes=3", "--replication=3", f"--dir={directory}", "-o", "json")
+    creator = Server(context, context.directory / "cluster.log", path, *create)
+    creator.wait_until("serving", lambda: "{" in creator.output())
+    creator.kill(signal.SIGTERM)
+    serve = (path, "serve", f"--cluster={directory}/cluster.toml", f"--node-transport={transport}")
+    nodes = [
+        Server(context, directory / f"{node}.log", *serve, f"--node={node}", f"--dir={directory}/node-{node}")
+        for node in (1, 2, 3)
+    ]
+    wait_until("serving nodes", lambda: all("serving" in node.output() for node in nodes))
+
+    def is_ready() -> bool:
+        (status,) = json_lines(run(path, "status", f"--dir={directory}", "-o", "json"))
+        uses_quic = status["network"]["quic_connections"] > 0
+        return len(status["plan"]["log_servers"]) == len(nodes) and uses_quic == (transport == "quic")
+
+    wait_until(f"three replicas over {transport}", is_ready)
+    return [node.process.pid for node in nodes]
+
+
+def measure_cluster(context: Context, path: Path, directory: Path, nodes: list[int]) -> Iterator[Figures]:
     """A build runs its own client, except for a table's batches, which 0.3.0's benchmark lacks."""
-    directory = context.directory / "cluster"
-    start = ("cluster", "start-local", "--nodes=3", "--replication=3", f"--dir={directory}", "-o", "json")
-    cluster = Server(context, context.directory / "cluster.log", path, *start)
-    context.callback(cluster.kill, signal.SIGTERM)
-    cluster.wait_until("serving", lambda: "{" in cluster.output())
-    nodes = child_pids(cluster.process.pid)
     for load, words in LOADS.items():
         # The load of a table must span several snapshots.
         seconds = 1 if context.short else 12 if "table" in words else 4
@@ -66,11 +85,6 @@ def counts(pids: list[int]) -> dict[str, int]:
         with suppress(OSError):
             wakeups += int(status.read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0])
     return {"network_bytes": int(traffic[0]), "packets": int(traffic[1]), "wakeups": wakeups}
-
-
-def child_pids(pid: int) -> list[int]:
-    lists = Path(f"/proc/{pid}/task").glob("*/children")
-    return [int(child) for children in lists for child in children.read_text().split()]
 
 
 def cpu_seconds_once_idle(pids: list[int]) -> float:
