@@ -79,7 +79,7 @@ impl Gateway {
 impl OutcomeRow {
     /// The stored outcome, and the position of its commit.
     pub(crate) async fn read(&self, tx: &Transaction) -> Result<Option<(WriteResponse, Position)>> {
-        let (mut found, _) = read_checked(tx, &self.table, &RowQuery::key(&self.key)).await?;
+        let mut found = read_checked(tx, &self.table, &RowQuery::key(&self.key)).await?;
         found
             .rows
             .pop()

@@ -1,7 +1,11 @@
 //! Queries and conditions, and the ranges that a commit must check for them.
 
+use core::sync::atomic::AtomicUsize;
+use core::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use common::message::{Row, RowQuery, Rows};
+use futures_util::future::try_join_all;
 use millrace_client::gateway::ReadRange;
 use millrace_client::{
     Code, Error, Position, Range, Result, RunOptions, Table, Transaction, Version,
@@ -17,6 +21,8 @@ const SCAN_BYTES_MAX: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// What a result counts for beside its rows.
 const RESULT_BYTES: usize = 512;
+/// So many gets or conditions of a call share a round trip to a table's node.
+const CONCURRENT_READS_MAX: usize = 100;
 
 impl Gateway {
     pub async fn read(&self, caller: &dyn Caller, request: ReadRequest) -> Result<ReadResponse> {
@@ -68,6 +74,7 @@ impl Gateway {
         queries: &[Query],
     ) -> Result<Vec<QueryResult>> {
         let (mut results, mut bytes) = (Vec::new(), 0);
+        let mut fetched = self.fetch_keys(tx, queries).await?.into_iter();
         for asked in queries {
             if bytes > RESPONSE_BYTES_MAX {
                 let detail = format!(
@@ -84,7 +91,11 @@ impl Gateway {
                 return Err(malformed("limit must be at least 1"));
             }
             let table = self.table(&asked.table).await?;
-            let (page, ranges) = read_checked(tx, &table, &query).await?;
+            let page = match fetched.next().flatten() {
+                Some(page) => page,
+                None => tx.stored_rows(&table, &query).await?,
+            };
+            let ranges = declare_page(tx, &table, &query, &page)?;
             bytes += RESULT_BYTES + page.bytes();
             let ranges =
                 ranges.into_iter().map(|range| encode_range(&table, range, &page.rows)).collect();
@@ -102,7 +113,44 @@ impl Gateway {
         Ok(results)
     }
 
-    pub(crate) async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<bool> {
+    /// Reads the queries with a key concurrently, until their rows fill a response. Scans are left out,
+    /// because their size depends on the results before them.
+    async fn fetch_keys(&self, tx: &Transaction, queries: &[Query]) -> Result<Vec<Option<Rows>>> {
+        let (mut pages, bytes) = (Vec::new(), &AtomicUsize::new(0));
+        let mut chunks = queries.chunks(CONCURRENT_READS_MAX);
+        while bytes.load(Relaxed) <= RESPONSE_BYTES_MAX
+            && let Some(some @ [_, _, ..]) = chunks.next()
+        {
+            let mut reads = Vec::new();
+            for asked in some {
+                // One at a time, so that a name is looked up once.
+                let table = self.table(&asked.table).await?;
+                reads.push(async move {
+                    let Some(key) = &asked.key else { return Ok::<_, Error>(None) };
+                    let page = tx.stored_rows(&table, &RowQuery::key(key)).await?;
+                    let bytes_before = bytes.fetch_add(RESULT_BYTES + page.bytes(), Relaxed);
+                    Ok((bytes_before <= RESPONSE_BYTES_MAX).then_some(page))
+                });
+            }
+            pages.extend(try_join_all(reads).await?);
+        }
+        Ok(pages)
+    }
+
+    /// The indexes of the conditions that do not hold.
+    pub(crate) async fn failed_conditions(
+        &self,
+        tx: &Transaction,
+        conditions: &[Condition],
+    ) -> Result<Vec<u32>> {
+        let mut holding = Vec::new();
+        for some in conditions.chunks(CONCURRENT_READS_MAX) {
+            holding.extend(try_join_all(some.iter().map(|one| self.holds(tx, one))).await?);
+        }
+        Ok((0..).zip(holding).filter_map(|(index, holds)| (!holds).then_some(index)).collect())
+    }
+
+    async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<bool> {
         let Condition { table, key, prefix, begin, end, equals, position, exists } = condition;
         let selection = [key, prefix, begin, end];
         if selection.iter().all(|field| field.is_none()) {
@@ -113,7 +161,7 @@ impl Gateway {
         }
         let mut query = select(selection)?;
         query.rows_max = 1;
-        let row = read_checked(tx, &self.table(table).await?, &query).await?.0.rows.pop();
+        let row = read_checked(tx, &self.table(table).await?, &query).await?.rows.pop();
         match (key, equals, position, exists) {
             (Some(_), Some(value), None, None) => Ok(row.is_some_and(|row| row.value == value)),
             (Some(_), None, Some(position), None) => {
@@ -180,14 +228,25 @@ pub(crate) async fn read_checked(
     tx: &Transaction,
     table: &Table,
     query: &RowQuery,
-) -> Result<(Rows, Vec<ReadRange>)> {
+) -> Result<Rows> {
     let page = tx.stored_rows(table, query).await?;
+    declare_page(tx, table, query, &page)?;
+    Ok(page)
+}
+
+/// Makes the commit depend on the part of a query that a page covers.
+fn declare_page(
+    tx: &Transaction,
+    table: &Table,
+    query: &RowQuery,
+    page: &Rows,
+) -> Result<Vec<ReadRange>> {
     let ranges =
         ReadRange::of(query, page.rows.last().filter(|_| page.has_more).map(|row| &row.key));
     for range in &ranges {
         tx.declare_read(table, range.clone(), range.count(&page.rows))?;
     }
-    Ok((page, ranges))
+    Ok(ranges)
 }
 
 /// From a key, a prefix, a beginning and an end. With a prefix, the last two narrow it, to get the next page.

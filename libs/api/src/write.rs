@@ -61,13 +61,11 @@ impl Gateway {
         changes.check(caller, read_tables())?;
         let first_read = changes.first_read(request_id, read_tables());
         let decide = |tx: Transaction| async move {
-            let mut outcome = WriteResponse::default();
-            for (index, condition) in (0..).zip(conditions) {
-                if !self.holds(&tx, condition).await? {
-                    outcome.failed_conditions.push(index);
-                }
-            }
-            outcome.results = self.run_queries(&tx, reads).await?;
+            let mut outcome = WriteResponse {
+                failed_conditions: self.failed_conditions(&tx, conditions).await?,
+                results: self.run_queries(&tx, reads).await?,
+                ..WriteResponse::default()
+            };
             outcome.results.iter_mut().for_each(|result| result.ranges.clear());
             if !reads.is_empty() {
                 caller.reserve(prost::Message::encoded_len(&outcome))?;

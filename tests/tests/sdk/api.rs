@@ -74,6 +74,33 @@ fn a_commit_fails_only_if_its_reads_have_changed() {
 }
 
 #[test]
+fn many_gets_and_conditions_keep_their_order_and_limit_on_a_served_table() {
+    with_table(async |node, db, table| {
+        for key in ["large0", "large1", "large2", "large3", "large4", "large5"] {
+            put(&db, &table, key, &"x".repeat(3 << 20)).await;
+        }
+        let keys = Vec::from_iter((0..201).rev().map(|number| format!("k{number}")));
+        db.run(async |tx| keys.iter().step_by(2).try_for_each(|key| tx.put(&table, key, key)))
+            .await
+            .unwrap();
+        let get = |key: &str| json!({"table": "t", "key": key});
+        let mut reads = Vec::from_iter(keys.iter().map(|key| get(key)));
+        reads[2] = json!({"table": "t", "begin": keys[2], "limit": 1});
+        let conditions =
+            Vec::from_iter(keys.iter().map(|key| json!({"table": "t", "key": key, "equals": key})));
+        let response = call(node, "transact", json!({"reads": reads, "conditions": conditions}));
+        assert_eq!(response["failed_conditions"], json!(Vec::from_iter((1..201).step_by(2))));
+        for (index, key) in keys.iter().enumerate() {
+            let value = &response["results"][index]["rows"][0]["value"];
+            assert_eq!(value.as_str(), (index % 2 == 0).then_some(key.as_str()));
+        }
+        let read = |count| call(node, "read", json!({"reads": vec![get("large0"); count]}));
+        assert_eq!(read(3)["results"][2]["rows"][0]["key"], "large0");
+        assert_eq!(read(4)["error"]["code"], "limit_exceeded");
+    });
+}
+
+#[test]
 fn a_pull_resumes_from_each_token_but_not_in_another_table() {
     with_table(async |node, db, table| {
         for key in ["a", "b", "a", "c"] {
