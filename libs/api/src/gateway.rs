@@ -9,6 +9,8 @@ use common::Knobs;
 use common::internal::Selector;
 use millrace_client::{Code, Database, Error, Limits, Result, Stream, StreamId, Table, Version};
 
+use crate::read_slots::ReadSlots;
+
 /// Memory for one table, and for all. Other tables are read from the nodes that serve them.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 const TABLES_BYTES_MAX: usize = 256 << 20;
@@ -20,6 +22,7 @@ const NAMES_MAX: usize = 100_000;
 
 pub struct Gateway {
     pub(crate) db: Database,
+    pub(crate) read_slots: ReadSlots,
     state: Mutex<State>,
 }
 
@@ -44,7 +47,7 @@ impl Gateway {
     }
 
     pub fn new(db: Database) -> Self {
-        Self { db, state: Mutex::default() }
+        Self { db, read_slots: ReadSlots::default(), state: Mutex::default() }
     }
 
     /// Runs a call that uses cached names, and runs it again if one of them was out of date.

@@ -16,6 +16,7 @@ mod json;
 mod outcome;
 mod pull;
 mod read;
+mod read_slots;
 mod streams;
 #[rustfmt::skip]
 #[path = "generated/v1.rs"]

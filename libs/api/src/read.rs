@@ -5,7 +5,6 @@ use core::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use common::message::{Row, RowQuery, Rows};
-use futures_util::future::try_join_all;
 use millrace_client::gateway::ReadRange;
 use millrace_client::{
     Code, Error, Position, Range, Result, RunOptions, Table, Transaction, Version,
@@ -21,8 +20,6 @@ const SCAN_BYTES_MAX: usize = 2 << 20;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// What a result counts for beside its rows.
 const RESULT_BYTES: usize = 512;
-/// So many gets or conditions of a call share a round trip to a table's node.
-const CONCURRENT_READS_MAX: usize = 100;
 
 impl Gateway {
     pub async fn read(&self, caller: &dyn Caller, request: ReadRequest) -> Result<ReadResponse> {
@@ -116,25 +113,18 @@ impl Gateway {
     /// Reads the queries with a key concurrently, until their rows fill a response. Scans are left out,
     /// because their size depends on the results before them.
     async fn fetch_keys(&self, tx: &Transaction, queries: &[Query]) -> Result<Vec<Option<Rows>>> {
-        let (mut pages, bytes) = (Vec::new(), &AtomicUsize::new(0));
-        let mut chunks = queries.chunks(CONCURRENT_READS_MAX);
-        while bytes.load(Relaxed) <= RESPONSE_BYTES_MAX
-            && let Some(some @ [_, _, ..]) = chunks.next()
-        {
-            let mut reads = Vec::new();
-            for asked in some {
-                // One at a time, so that a name is looked up once.
-                let table = self.table(&asked.table).await?;
-                reads.push(async move {
-                    let Some(key) = &asked.key else { return Ok::<_, Error>(None) };
-                    let page = tx.stored_rows(&table, &RowQuery::key(key)).await?;
-                    let bytes_before = bytes.fetch_add(RESULT_BYTES + page.bytes(), Relaxed);
-                    Ok((bytes_before <= RESPONSE_BYTES_MAX).then_some(page))
-                });
-            }
-            pages.extend(try_join_all(reads).await?);
-        }
-        Ok(pages)
+        let total_bytes = &AtomicUsize::new(0);
+        let reads = self.read_slots.read_all(queries, |asked| async move {
+            let key =
+                asked.key.as_ref().filter(|_| total_bytes.load(Relaxed) <= RESPONSE_BYTES_MAX);
+            let Some(key) = key else { return Ok((None, 0)) };
+            let page =
+                tx.stored_rows(&self.table(&asked.table).await?, &RowQuery::key(key)).await?;
+            let bytes = RESULT_BYTES + page.bytes();
+            let is_kept = total_bytes.fetch_add(bytes, Relaxed) <= RESPONSE_BYTES_MAX;
+            Ok((is_kept.then_some(page), bytes))
+        });
+        reads.await
     }
 
     /// The indexes of the conditions that do not hold.
@@ -143,14 +133,12 @@ impl Gateway {
         tx: &Transaction,
         conditions: &[Condition],
     ) -> Result<Vec<u32>> {
-        let mut holding = Vec::new();
-        for some in conditions.chunks(CONCURRENT_READS_MAX) {
-            holding.extend(try_join_all(some.iter().map(|one| self.holds(tx, one))).await?);
-        }
+        let holding = self.read_slots.read_all(conditions, |one| self.holds(tx, one)).await?;
         Ok((0..).zip(holding).filter_map(|(index, holds)| (!holds).then_some(index)).collect())
     }
 
-    async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<bool> {
+    /// Also returns the bytes that it has fetched.
+    async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<(bool, usize)> {
         let Condition { table, key, prefix, begin, end, equals, position, exists } = condition;
         let selection = [key, prefix, begin, end];
         if selection.iter().all(|field| field.is_none()) {
@@ -162,7 +150,8 @@ impl Gateway {
         let mut query = select(selection)?;
         query.rows_max = 1;
         let row = read_checked(tx, &self.table(table).await?, &query).await?.rows.pop();
-        match (key, equals, position, exists) {
+        let bytes = row.as_ref().map_or(0, Row::bytes);
+        let holds = match (key, equals, position, exists) {
             (Some(_), Some(value), None, None) => Ok(row.is_some_and(|row| row.value == value)),
             (Some(_), None, Some(position), None) => {
                 Ok(row.is_some_and(|row| position_text(row.position) == *position))
@@ -171,7 +160,8 @@ impl Gateway {
             _ => Err(malformed(
                 "a condition needs one of equals, position and exists; the first two need a key",
             )),
-        }
+        };
+        Ok((holds?, bytes))
     }
 
     /// Whether ranges that were read at one version are known to have the same rows at a later one.
