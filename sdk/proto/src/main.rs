@@ -24,6 +24,9 @@ fn generate() -> io::Result<[(PathBuf, Vec<u8>); 2]> {
     for message in &files.file[0].message_type {
         for field in &message.field {
             let path = format!(".millrace.v1.{}.{}", message.name(), field.name());
+            if field.json_name() != field.name() {
+                config.field_attribute(&path, format!("#[serde(alias = {:?})]", field.json_name()));
+            }
             if field.proto3_optional() {
                 config
                     .field_attribute(&path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);

@@ -6,6 +6,7 @@
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendRequest {
     #[prost(string, tag = "1")]
+    #[serde(alias = "requestId")]
     pub request_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "15")]
     pub appends: ::prost::alloc::vec::Vec<Event>,
@@ -38,8 +39,10 @@ pub struct ReadResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitRequest {
     #[prost(string, tag = "1")]
+    #[serde(alias = "requestId")]
     pub request_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
+    #[serde(alias = "readVersion")]
     #[serde(with = "crate::json")]
     pub read_version: u64,
     #[prost(message, repeated, tag = "3")]
@@ -54,6 +57,7 @@ pub struct CommitRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
     #[prost(string, tag = "1")]
+    #[serde(alias = "requestId")]
     pub request_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub conditions: ::prost::alloc::vec::Vec<Condition>,
@@ -76,10 +80,12 @@ pub struct WriteResponse {
     #[prost(string, tag = "3")]
     pub position: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
+    #[serde(alias = "isRepeat")]
     pub is_repeat: bool,
     #[prost(message, repeated, tag = "5")]
     pub offsets: ::prost::alloc::vec::Vec<StreamOffset>,
     #[prost(uint32, repeated, tag = "6")]
+    #[serde(alias = "failedConditions")]
     pub failed_conditions: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "7")]
     pub results: ::prost::alloc::vec::Vec<QueryResult>,
@@ -145,6 +151,7 @@ pub struct ReadRange {
     #[prost(string, tag = "1")]
     pub table: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
+    #[serde(alias = "tableId")]
     #[serde(with = "crate::json")]
     pub table_id: u64,
     #[prost(bytes = "bytes", optional, tag = "3")]
@@ -160,6 +167,7 @@ pub struct ReadRange {
     #[serde(with = "crate::json")]
     pub end: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "6")]
+    #[serde(alias = "rowCount")]
     #[serde(with = "crate::json")]
     pub row_count: u64,
 }
@@ -229,6 +237,7 @@ pub struct Event {
     #[prost(bool, tag = "4")]
     pub delete: bool,
     #[prost(int64, optional, tag = "5")]
+    #[serde(alias = "eventTimeUs")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub event_time_us: ::core::option::Option<i64>,
@@ -274,16 +283,20 @@ pub struct PullRequest {
     #[prost(bool, tag = "5")]
     pub newest: bool,
     #[prost(string, tag = "6")]
+    #[serde(alias = "resumeToken")]
     pub resume_token: ::prost::alloc::string::String,
     #[prost(bool, tag = "7")]
     pub follow: bool,
     #[prost(uint32, optional, tag = "8")]
+    #[serde(alias = "watermarkMs")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watermark_ms: ::core::option::Option<u32>,
     #[prost(uint64, tag = "9")]
+    #[serde(alias = "skipDeletedThrough")]
     #[serde(with = "crate::json")]
     pub skip_deleted_through: u64,
     #[prost(bool, tag = "10")]
+    #[serde(alias = "continueAfterDeletions")]
     pub continue_after_deletions: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -294,6 +307,7 @@ pub struct PullResponse {
     #[serde(with = "crate::json")]
     pub version: u64,
     #[prost(int64, tag = "2")]
+    #[serde(alias = "commitTimeUs")]
     #[serde(with = "crate::json")]
     pub commit_time_us: i64,
     #[prost(message, repeated, tag = "3")]
@@ -303,6 +317,7 @@ pub struct PullResponse {
     #[prost(bool, tag = "5")]
     pub partial: bool,
     #[prost(string, tag = "6")]
+    #[serde(alias = "resumeToken")]
     pub resume_token: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "7")]
     pub added: ::prost::alloc::vec::Vec<Stream>,
@@ -310,10 +325,13 @@ pub struct PullResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub done: ::core::option::Option<bool>,
     #[prost(string, repeated, tag = "9")]
+    #[serde(alias = "trimmedStreams")]
     pub trimmed_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "10")]
+    #[serde(alias = "incompleteTopics")]
     pub incomplete_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "11")]
+    #[serde(alias = "deletedStreams")]
     pub deleted_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -337,6 +355,7 @@ pub struct Record {
     #[serde(with = "crate::json")]
     pub value: ::prost::bytes::Bytes,
     #[prost(int64, optional, tag = "7")]
+    #[serde(alias = "eventTimeUs")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub event_time_us: ::core::option::Option<i64>,
@@ -377,6 +396,7 @@ pub struct CreateStreamRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
+    #[serde(alias = "isTable")]
     pub is_table: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -386,16 +406,19 @@ pub struct SetRetentionRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "2")]
+    #[serde(alias = "ageMs")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub age_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
+    #[serde(alias = "sizeBytes")]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub size_bytes: ::core::option::Option<u64>,
     #[prost(bool, tag = "4")]
     pub forever: bool,
     #[prost(bool, tag = "5")]
+    #[serde(alias = "untilConsumed")]
     pub until_consumed: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -415,6 +438,7 @@ pub struct Stream {
     #[serde(with = "crate::json")]
     pub id: u64,
     #[prost(bool, tag = "3")]
+    #[serde(alias = "isTable")]
     pub is_table: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -424,9 +448,11 @@ pub struct DescribeStreamResponse {
     #[prost(message, optional, tag = "1")]
     pub stream: ::core::option::Option<Stream>,
     #[prost(uint64, tag = "2")]
+    #[serde(alias = "firstOffset")]
     #[serde(with = "crate::json")]
     pub first_offset: u64,
     #[prost(uint64, tag = "3")]
+    #[serde(alias = "nextOffset")]
     #[serde(with = "crate::json")]
     pub next_offset: u64,
     #[prost(message, repeated, tag = "4")]
