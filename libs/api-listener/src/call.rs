@@ -5,48 +5,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api::{Caller, Encoding, Gateway, Method, Unrestricted};
-use axum::Router;
+use api::{Caller, Encoding, Method, Unrestricted};
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use bytes::Bytes;
-use common::{Knobs, Refusal};
-use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use common::Refusal;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::service::Service as _;
-use hyper_util::service::TowerToHyperService;
 use millrace_client::{Code, Error, Result};
-use tokio::sync::{Mutex, Semaphore, SetOnce};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::budget::{Budget, Charge};
-use crate::http::{Served, Socket, serve_calls};
-use crate::login::{Authenticator, Direction, Login};
+use crate::http::{Served, Socket, discard_body, serve_calls};
+use crate::login::{Authenticator, Direction, Login, LoginError};
 use crate::response::{self, Messages};
+use crate::service::{HEALTH_PATH, PULLS_MAX, REFLECTION_PATH, Service};
 
-const PULLS_MAX: usize = 1024;
 /// What a call counts for beside its request, and how often the commit path copies a request.
 const CALL_BYTES: usize = 32 << 10;
 const REQUEST_COPIES: usize = 3;
-const REFLECTION_BYTES_MAX: usize = 4096;
 /// A connection is closed if it has had no permitted request by then.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
+/// For the health checks that such a connection may have open.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call waits for the node to start, and for its principal's byte rate.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// What all connections share.
-pub struct Service {
-    gateway: SetOnce<Gateway>,
-    knobs: Knobs,
-    reflection: TowerToHyperService<Router>,
-    budget: Budget,
-    /// Apart, so that stalled consumers do not stop other calls.
-    pull_budget: Budget,
-    pulls: Arc<Semaphore>,
-}
 
 struct Connection {
     service: Arc<Service>,
@@ -57,33 +45,14 @@ struct Connection {
     was_admitted: AtomicBool,
 }
 
+enum Reply {
+    Single(Bytes),
+    Stream(Messages),
+    /// Health or reflection, which have their own handlers.
+    Standard,
+}
+
 impl Service {
-    pub fn new(knobs: &Knobs) -> anyhow::Result<Self> {
-        let builder = || {
-            tonic_reflection::server::Builder::configure()
-                .register_encoded_file_descriptor_set(api::DESCRIPTOR)
-        };
-        let path =
-            |version| format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
-        let v1 = builder().build_v1()?.max_decoding_message_size(REFLECTION_BYTES_MAX);
-        let alpha = builder().build_v1alpha()?.max_decoding_message_size(REFLECTION_BYTES_MAX);
-        let reflection =
-            Router::new().route_service(&path("v1"), v1).route_service(&path("v1alpha"), alpha);
-        Ok(Self {
-            gateway: SetOnce::new(),
-            knobs: knobs.clone(),
-            reflection: TowerToHyperService::new(reflection),
-            budget: Budget::default(),
-            pull_budget: Budget::default(),
-            pulls: Semaphore::new(PULLS_MAX).into(),
-        })
-    }
-
-    /// Until this is called, calls wait briefly and are then refused.
-    pub fn set_gateway(&self, gateway: Gateway) {
-        assert!(self.gateway.set(gateway).is_ok(), "the gateway is set once");
-    }
-
     /// Without an authenticator, every caller may do everything.
     pub fn serve(
         self: Arc<Self>,
@@ -103,51 +72,95 @@ impl Service {
             let connection = shared.clone();
             async move { Ok(connection.handle(request).await) }.boxed()
         };
-        let mut served = serve_calls(socket, Box::new(handle));
+        let shared = connection.clone();
+        let stop = async move {
+            tokio::select! {
+                () = shared.service.availability.stopping() => {}
+                () = shared.unadmitted_for(FIRST_REQUEST_TIMEOUT) => {}
+            }
+        };
+        let served = serve_calls(socket, Box::new(handle), stop.boxed());
         Box::pin(async move {
-            match timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {
-                Ok(result) => result,
-                Err(_) if connection.was_admitted.load(Ordering::Relaxed) => served.await,
-                Err(_) => Err(io::ErrorKind::TimedOut.into()),
+            tokio::select! {
+                result = served => result,
+                () = connection.unadmitted_for(FIRST_REQUEST_TIMEOUT + CLOSE_TIMEOUT) => {
+                    Err(io::ErrorKind::TimedOut.into())
+                }
             }
         })
     }
 }
 
 impl Connection {
-    async fn handle(&self, request: Request<Incoming>) -> Response {
-        let kind = request
-            .headers()
-            .get(header::CONTENT_TYPE)
-            .and_then(|kind| kind.to_str().ok()?.split(';').next());
-        let encoding = match kind.map(str::trim) {
-            Some("application/grpc" | "application/grpc+proto") => Some(Encoding::Protobuf),
-            Some(kind) if kind.eq_ignore_ascii_case("application/json") => Some(Encoding::Json),
-            _ => None,
-        };
-        let result = match encoding {
-            // A browser sends it with every POST, also for a site that has pointed its name at this node.
-            _ if request.headers().contains_key(header::ORIGIN) => {
-                Err(Error::new(Code::PermissionDenied, "requests from web pages are refused"))
+    async fn handle(&self, mut request: Request<Incoming>) -> Response {
+        let encoding = encoding_of(&request).unwrap_or(Encoding::Json);
+        let method = Method::at(request.uri().path(), encoding);
+        let open = self.service.counts.begin(method);
+        let (reply, challenge) = match self.authenticate(&request).await {
+            Ok(login) => {
+                let challenge = login.as_ref().and_then(|login| login.challenge());
+                (self.call(login, method, encoding, &mut request).await, challenge)
             }
-            Some(encoding) if request.method() == "POST" => self.call(encoding, request).await,
-            _ => Err(Error::new(
-                Code::Malformed,
-                "send a POST with the content type application/json, or use gRPC",
-            )),
+            Err(LoginError { refusal, challenge }) => (Err(refused(refusal)), challenge),
         };
-        result.unwrap_or_else(|error| response::error(encoding.unwrap_or(Encoding::Json), &error))
+        match reply {
+            Ok(Reply::Single(message)) => {
+                open.end(None);
+                response::single(encoding, &self.budget, &message)
+            }
+            Ok(Reply::Stream(messages)) => {
+                response::stream(encoding, self.pull_budget.clone(), messages, open)
+            }
+            Ok(Reply::Standard) => {
+                open.end(None);
+                let Ok(response) = self.service.standard_services.call(request).await;
+                response
+            }
+            Err(error) => {
+                open.end(Some(&error));
+                discard_body(request, BODY_TIMEOUT);
+                response::error(encoding, &error, challenge)
+            }
+        }
     }
 
-    async fn call(&self, encoding: Encoding, request: Request<Incoming>) -> Result<Response> {
+    /// `None` without a policy, and for a health check: probes have no credentials.
+    async fn authenticate(
+        &self,
+        request: &Request<Incoming>,
+    ) -> Result<Option<Arc<dyn Login>>, LoginError> {
+        // A browser sends it with every POST, also for a site that has pointed its name at this node.
+        if request.headers().contains_key(header::ORIGIN) {
+            return Err(Refusal::new(
+                Code::PermissionDenied,
+                "requests from web pages are refused",
+            )
+            .into());
+        }
+        if request.method() != "POST" || encoding_of(request).is_none() {
+            let detail = "send a POST with the content type application/json, or use gRPC";
+            return Err(Refusal::new(Code::Malformed, detail).into());
+        }
+        if self.authenticator.is_some() && request.uri().path().starts_with(HEALTH_PATH) {
+            return Ok(None);
+        }
         let login = self.log_in(request.headers().get(header::AUTHORIZATION)).await?;
         self.was_admitted.store(true, Ordering::Relaxed);
+        Ok(login)
+    }
+
+    async fn call(
+        &self,
+        login: Option<Arc<dyn Login>>,
+        method: Option<Method>,
+        encoding: Encoding,
+        request: &mut Request<Incoming>,
+    ) -> Result<Reply> {
         let path = request.uri().path();
-        if path.starts_with("/grpc.reflection.") {
-            let Ok(response) = self.service.reflection.call(request).await;
-            return Ok(response);
+        if path.starts_with(HEALTH_PATH) || path.starts_with(REFLECTION_PATH) {
+            return Ok(Reply::Standard);
         }
-        let method = Method::at(path, encoding)
+        let method = method
             .ok_or_else(|| Error::new(Code::Unsupported, format!("there is no call {path:?}")))?;
         let writes = matches!(method, Method::Append | Method::Commit | Method::Transact);
         if writes {
@@ -160,7 +173,7 @@ impl Connection {
         }
 
         let mut charge = self.budget.charge(CALL_BYTES);
-        let body = timeout(BODY_TIMEOUT, self.read_body(request.into_body(), &mut charge)).await;
+        let body = timeout(BODY_TIMEOUT, self.read_body(request.body_mut(), &mut charge)).await;
         let late = |_| {
             Error::new(
                 Code::TimedOut,
@@ -168,7 +181,8 @@ impl Connection {
             )
         };
         let body = response::unframe(encoding, body.map_err(late)??)?;
-        charge.try_add(encoding.decoded_bytes(&body)? + REQUEST_COPIES * body.len())?;
+        let decoded_bytes = encoding.decoded_bytes(&self.service.schema, method, &body)?;
+        charge.try_add(decoded_bytes + REQUEST_COPIES * body.len())?;
         admit(login.as_deref().filter(|_| writes), Direction::Write, &body).await?;
 
         let gateway = timeout(DELAY_MAX, self.service.gateway.wait()).await;
@@ -178,8 +192,10 @@ impl Connection {
             None => Arc::new(Unrestricted),
         };
         if method == Method::Pull {
-            let responses = self.pull(login, gateway.call_pull(caller, encoding, body)).await?;
-            return Ok(response::stream(encoding, self.pull_budget.clone(), responses));
+            return self
+                .pull(login, gateway.call_pull(caller, encoding, body))
+                .await
+                .map(Reply::Stream);
         }
         let caller = self.budget.meter(caller);
         let message = gateway.call(&caller, method, encoding, body).await?;
@@ -193,21 +209,31 @@ impl Connection {
         } else {
             count(login.as_deref(), Direction::Read, &message);
         }
-        Ok(response::single(encoding, &self.budget, &message))
+        Ok(Reply::Single(message))
     }
 
-    /// `None` without a policy.
-    async fn log_in(&self, authorization: Option<&HeaderValue>) -> Result<Option<Arc<dyn Login>>> {
+    /// Ends only if there is no permitted request within that time.
+    async fn unadmitted_for(&self, time: Duration) {
+        sleep(time).await;
+        if self.was_admitted.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    }
+
+    async fn log_in(
+        &self,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Option<Arc<dyn Login>>, LoginError> {
         let Some(authenticator) = &self.authenticator else { return Ok(None) };
         let mut last = self.login.lock().await;
         if last.as_ref().is_none_or(|login| !login.covers(authorization)) {
             *last = None;
-            *last = Some(authenticator.log_in(authorization).await.map_err(refused)?);
+            *last = Some(authenticator.log_in(authorization).await?);
         }
         Ok(last.clone())
     }
 
-    async fn read_body(&self, mut body: Incoming, charge: &mut Charge) -> Result<Bytes> {
+    async fn read_body(&self, body: &mut Incoming, charge: &mut Charge) -> Result<Bytes> {
         let (mut bytes, max) = (Vec::new(), self.service.knobs.transaction_bytes_max);
         while body.size_hint().lower().saturating_add(bytes.len() as u64) <= max {
             let Some(frame) = body.frame().await else { return Ok(bytes.into()) };
@@ -237,7 +263,13 @@ impl Connection {
         };
         let permit = pulls.clone().try_acquire_owned().map_err(full)?;
         let held = Arc::new((login, self.pull_budget.clone(), slots, permit));
-        let responses = open.await?.and_then(move |message| {
+        let service = self.service.clone();
+        let mut end = async move { service.availability.end_of_pulls().await }.boxed();
+        let responses = tokio::select! {
+            opened = open => opened?,
+            error = &mut end => return Err(error),
+        };
+        let responses = responses.and_then(move |message| {
             let held = held.clone();
             async move {
                 let (login, budget, ..) = &*held;
@@ -255,7 +287,20 @@ impl Connection {
                 Ok(message)
             }
         });
-        Ok(responses.boxed())
+        let mut responses = responses.boxed().take_until(end);
+        let with_reason = stream::poll_fn(move |cx| {
+            responses
+                .poll_next_unpin(cx)
+                .map(|next| next.or_else(|| responses.take_result().map(Err)))
+        });
+        Ok(with_reason.boxed())
+    }
+}
+
+fn encoding_of(request: &Request<Incoming>) -> Option<Encoding> {
+    match request.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim() {
+        "application/grpc" | "application/grpc+proto" => Some(Encoding::Protobuf),
+        kind => kind.eq_ignore_ascii_case("application/json").then_some(Encoding::Json),
     }
 }
 

@@ -9,12 +9,15 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+mod availability;
 mod budget;
 mod call;
+mod counts;
 mod http;
 mod login;
 mod response;
+mod service;
 
-pub use call::Service;
 pub use http::{Served, Socket, serve_router};
-pub use login::{Authenticator, Direction, Login};
+pub use login::{Authenticator, Direction, Login, LoginError};
+pub use service::Service;

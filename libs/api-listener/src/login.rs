@@ -12,13 +12,28 @@ pub trait Authenticator: Send + Sync {
     fn log_in<'a>(
         &'a self,
         authorization: Option<&'a HeaderValue>,
-    ) -> BoxFuture<'a, Result<Arc<dyn Login>, Refusal>>;
+    ) -> BoxFuture<'a, Result<Arc<dyn Login>, LoginError>>;
+}
+
+pub struct LoginError {
+    pub refusal: Refusal,
+    /// As [`Login::challenge`].
+    pub challenge: Option<&'static str>,
+}
+
+impl From<Refusal> for LoginError {
+    fn from(refusal: Refusal) -> Self {
+        Self { refusal, challenge: None }
+    }
 }
 
 /// An authenticated caller. A connection keeps its last one, because passwords are slow to check.
 pub trait Login: api::Caller {
     /// Whether a request with this header has the same login.
     fn covers(&self, authorization: Option<&HeaderValue>) -> bool;
+
+    /// The `WWW-Authenticate` header of a denial, if the caller is anonymous and could send a password.
+    fn challenge(&self) -> Option<&'static str>;
 
     /// False once the user's password has changed, or the principal has left the policy.
     fn is_current(&self) -> bool;

@@ -16,6 +16,7 @@ use millrace_client::{Code, Error, Result};
 use serde_json::json;
 
 use super::budget::Budget;
+use super::counts::OpenCall;
 
 /// A detail may quote the request, and gRPC clients limit the size of trailers.
 const DETAIL_BYTES_MAX: usize = 1024;
@@ -44,28 +45,41 @@ pub(super) fn single(encoding: Encoding, budget: &Budget, message: &[u8]) -> Res
     }
 }
 
-pub(super) fn stream(encoding: Encoding, budget: Budget, messages: Messages) -> Response {
-    let frames = stream::unfold(Some((messages, budget)), move |open| async move {
-        let (mut messages, budget) = open?;
+pub(super) fn stream(
+    encoding: Encoding,
+    budget: Budget,
+    messages: Messages,
+    call: OpenCall,
+) -> Response {
+    let frames = stream::unfold(Some((messages, budget, call)), move |open| async move {
+        let (mut messages, budget, call) = open?;
         let error = match messages.next().await {
             Some(Ok(message)) => {
                 return Some((
                     Frame::data(frame(encoding, &budget, &message)),
-                    Some((messages, budget)),
+                    Some((messages, budget, call)),
                 ));
             }
             end => end.and_then(Result::err),
         };
+        call.end(error.as_ref());
         let last = match encoding {
             Encoding::Protobuf => Frame::trailers(trailers(error.as_ref())),
             Encoding::Json => Frame::data(error_line(&error?).into()),
         };
         Some((last, None))
     });
-    of_frames(encoding, frames.fuse())
+    let mut response = of_frames(encoding, frames.fuse());
+    // Otherwise nginx holds lines back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
-pub(super) fn error(encoding: Encoding, error: &Error) -> Response {
+pub(super) fn error(
+    encoding: Encoding,
+    error: &Error,
+    challenge: Option<&'static str>,
+) -> Response {
     if encoding == Encoding::Protobuf {
         let mut response = of_type("application/grpc", Body::empty());
         response.headers_mut().extend(trailers(Some(error)));
@@ -73,6 +87,12 @@ pub(super) fn error(encoding: Encoding, error: &Error) -> Response {
     }
     let mut response = of_type("application/json", error_line(error).into());
     *response.status_mut() = statuses(error).1;
+    if let Some(challenge) = challenge.filter(|_| response.status() == StatusCode::FORBIDDEN) {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
     response
 }
 

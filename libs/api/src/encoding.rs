@@ -7,18 +7,15 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use millrace_client::{Code, Error, Result};
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Caller, Gateway, malformed};
+use crate::{Caller, Gateway, Schema, malformed};
 
 /// Messages and list entries in one request.
 const ITEMS_MAX: usize = 200_000;
 /// The most memory that a decoded item takes beside its bytes, with the spare room of its list.
 const ITEM_BYTES: usize = 640;
-/// The number of `appends` in every request. Only its entries have a list of their own.
-const APPENDS_FIELD: u32 = 15;
 /// An item has up to so many fields.
 const JSON_COMMAS_PER_ITEM: usize = 8;
 
@@ -36,7 +33,7 @@ macro_rules! methods {
             $($name,)*
         }
 
-        /// With the gRPC name and the JSON route.
+        /// In the order of [`Method`], with the gRPC name and the JSON route.
         const METHODS: &[(Method, &str, &str)] =
             &[(Method::Pull, "Pull", "pull"), $((Method::$name, stringify!($name), $route),)*];
 
@@ -96,14 +93,18 @@ impl Method {
         });
         Some(found?.0)
     }
+
+    /// As in gRPC.
+    pub const fn name(self) -> &'static str {
+        METHODS[self as usize].1
+    }
 }
 
 impl Encoding {
     /// Bounds the memory of a request before it is decoded: an empty item takes two bytes on the wire.
-    pub fn decoded_bytes(self, body: &[u8]) -> Result<usize> {
+    pub fn decoded_bytes(self, schema: &Schema, method: Method, body: &[u8]) -> Result<usize> {
         let count = match self {
-            Self::Protobuf => count_fields(body, true)
-                .ok_or_else(|| malformed("the request is not a protobuf message"))?,
+            Self::Protobuf => schema.count_items(method.name(), body)?,
             Self::Json if body.trim_ascii_start().starts_with(b"{") => count_json_items(body),
             Self::Json => return Err(malformed("the request is not a JSON object")),
         };
@@ -133,22 +134,6 @@ impl Encoding {
     }
 }
 
-/// All fields of a request, and the headers of its events, which have the same number as `appends`.
-fn count_fields(mut rest: &[u8], is_request: bool) -> Option<usize> {
-    let mut count = 0;
-    while !rest.is_empty() {
-        let (number, kind) = decode_key(&mut rest).ok()?;
-        count += usize::from(is_request || number == APPENDS_FIELD);
-        if is_request && (number, kind) == (APPENDS_FIELD, WireType::LengthDelimited) {
-            let bytes = decode_varint(&mut rest).ok()? as usize;
-            count += count_fields(rest.split_off(..bytes)?, false)?;
-        } else {
-            skip_field(kind, number, &mut rest, DecodeContext::default()).ok()?;
-        }
-    }
-    Some(count)
-}
-
 fn count_json_items(body: &[u8]) -> usize {
     let (mut bytes, mut is_in_string, mut brackets, mut commas) = (body.iter(), false, 0, 0);
     while let Some(byte) = bytes.next() {
@@ -169,6 +154,16 @@ mod tests {
     use crate::v1::{AppendRequest, Event, Header};
 
     #[test]
+    fn every_method_has_a_request_type() {
+        for (method, ..) in METHODS {
+            assert_eq!(
+                Encoding::Protobuf.decoded_bytes(&Schema::default(), *method, &[]).unwrap(),
+                0
+            );
+        }
+    }
+
+    #[test]
     fn empty_items_count_and_the_contents_of_values_do_not() {
         let of =
             |event: Event, count| AppendRequest { appends: vec![event; count], ..<_>::default() };
@@ -176,7 +171,10 @@ mod tests {
         let text = Event { value: "\\\"{[,z\0".repeat(ITEMS_MAX).into(), ..Event::default() };
         for encoding in [Encoding::Protobuf, Encoding::Json] {
             let code = |request| {
-                encoding.decoded_bytes(&encoding.encode(&request)).err().map(|of| of.code())
+                encoding
+                    .decoded_bytes(&Schema::default(), Method::Append, &encoding.encode(&request))
+                    .err()
+                    .map(|of| of.code())
             };
             assert_eq!(code(of(Event::default(), ITEMS_MAX + 1)), Some(Code::LimitExceeded));
             assert_eq!(code(of(headers.clone(), 1)), Some(Code::LimitExceeded));

@@ -17,6 +17,7 @@ mod outcome;
 mod pull;
 mod read;
 mod read_slots;
+mod schema;
 mod streams;
 #[rustfmt::skip]
 #[path = "generated/v1.rs"]
@@ -27,6 +28,7 @@ pub use caller::{Caller, Permission, Unrestricted};
 pub use encoding::{Encoding, Method};
 pub use gateway::Gateway;
 use millrace_client::{Code, Error};
+pub use schema::Schema;
 
 /// The encoded `FileDescriptorSet`, for reflection.
 pub const DESCRIPTOR: &[u8] = include_bytes!("generated/v1.binpb");

@@ -52,6 +52,8 @@ objects! {
         retention: Option<Retention> [summary],
         archive: Archive [summary],
         kafka: Option<Kafka> [summary],
+        #[serde(skip_serializing_if = "Option::is_none")]
+        api: Option<Api>,
         certificates: Vec<Certificate> [summary],
         reload: Reload [summary],
         /// `Some(None)` without a policy, and `None` from a release that does not say.

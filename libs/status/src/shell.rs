@@ -123,6 +123,10 @@ objects! {
 
     struct Group { group: String [summary], members: usize [summary], lag: u64 [summary] }
 
+    struct Api { calls: Vec<ApiCalls> }
+
+    struct ApiCalls { call: String, code: String, count: u64 }
+
     struct Certificate {
         name: String [summary],
         not_after: String,

@@ -20,7 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("millrace-client", &["common", "client"]),
     ("api", &["common", "client", "millrace-client"]),
     ("tables", &["common", "client", "millrace-client"]),
-    ("api-listener", &["common", "client", "millrace-client", "api"]),
+    ("api-listener", &["common", "client", "millrace-client", "api", "status"]),
     ("table-store", &["common", "client", "tables"]),
     ("millrace-python", &["millrace-client"]),
     ("millrace-sim", &["common", "sim"]),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Permission;
+use api_listener::LoginError;
 use axum::http::HeaderValue;
 use common::Refusal;
 use futures_util::future::BoxFuture;
@@ -27,13 +28,14 @@ struct Login {
     account: Account,
     /// The header with the password, and the users that it was checked against.
     password: Option<(HeaderValue, Arc<Users>)>,
+    challenge: Option<&'static str>,
 }
 
 impl api_listener::Authenticator for ApiAuthenticator {
     fn log_in<'a>(
         &'a self,
         authorization: Option<&'a HeaderValue>,
-    ) -> BoxFuture<'a, Result<Arc<dyn api_listener::Login>, Refusal>> {
+    ) -> BoxFuture<'a, Result<Arc<dyn api_listener::Login>, LoginError>> {
         Box::pin(async move {
             Ok(Arc::new(Login::new(&self.access, &self.peer, authorization).await?) as _)
         })
@@ -45,7 +47,11 @@ impl Login {
         access: &Access,
         peer: &Peer,
         authorization: Option<&HeaderValue>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, LoginError> {
+        let deny = |caller: &Caller, denied: Denied| LoginError {
+            refusal: access.deny(caller, &denied),
+            challenge: access.challenge(peer, &caller.principal),
+        };
         let password = authorization.cloned().zip(access.users());
         let principal = access.identify(&peer.certificates);
         let mut caller = Caller { principal, protocol: Protocol::Api, remote: peer.address };
@@ -53,25 +59,30 @@ impl Login {
             Some(Ok(user)) => caller.principal = Principal::Named(user),
             Some(Err(denied)) => {
                 tokio::time::sleep(FAILURE_DELAY).await;
-                return Err(access.deny(&caller, &denied));
+                return Err(deny(&caller, denied));
             }
             None => {}
         }
         if !access.grants(&caller.principal).is_listed {
-            return Err(access.deny(&caller, &Denied::of("use", "the cluster")));
+            return Err(deny(&caller, Denied::of("use", "the cluster")));
         }
         let (account, id_owner) = (access.account(&caller.principal), caller.principal.id_owner());
         // The connection counts for the principal of its latest login.
         let mut slot = peer.slot.lock().await;
         slot.take();
         *slot = Some(account.connect()?);
-        Ok(Self { access: access.clone(), caller, id_owner, account, password })
+        let challenge = access.challenge(peer, &caller.principal);
+        Ok(Self { access: access.clone(), caller, id_owner, account, password, challenge })
     }
 }
 
 impl api_listener::Login for Login {
     fn covers(&self, authorization: Option<&HeaderValue>) -> bool {
         self.password.as_ref().map(|(header, _)| header) == authorization && self.is_current()
+    }
+
+    fn challenge(&self) -> Option<&'static str> {
+        self.challenge
     }
 
     fn is_current(&self) -> bool {

@@ -49,6 +49,12 @@ impl Access {
         router.layer(from_fn_with_state(access.clone(), authorize))
     }
 
+    /// Asks a denied caller for a password, if that could help.
+    pub(super) fn challenge(&self, peer: &Peer, principal: &Principal) -> Option<&'static str> {
+        let is_anonymous = matches!(principal, Principal::Anonymous);
+        (is_anonymous && peer.has_tls && self.users().is_some()).then_some(CHALLENGE)
+    }
+
     /// The user of an `Authorization` header, or why it has none.
     pub(super) fn log_in(
         &self,
@@ -80,12 +86,12 @@ async fn authorize(
         let caller = Caller { principal, protocol: Protocol::Http, remote: peer.address };
         let detail = access.deny(&caller, &denied).detail;
         let body = Json(json!({"code": Code::PermissionDenied.name(), "detail": detail}));
-        match caller.principal {
-            Principal::Anonymous if peer.has_tls && access.users().is_some() => {
-                (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, CHALLENGE)], body)
+        match access.challenge(&peer, &caller.principal) {
+            Some(challenge) => {
+                (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)], body)
                     .into_response()
             }
-            _ => (StatusCode::FORBIDDEN, body).into_response(),
+            None => (StatusCode::FORBIDDEN, body).into_response(),
         }
     };
     let login = request.headers().get(header::AUTHORIZATION).map(|of| access.log_in(&peer, of));

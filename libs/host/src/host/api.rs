@@ -2,16 +2,20 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Context;
 
 use anyhow::Result;
 use api::Gateway;
 use cli_support::exit::Failure;
 use common::Knobs;
+use futures_util::FutureExt;
 use rustls::ServerConfig;
+use status::Status;
+use tokio::sync::oneshot;
 
 use super::credentials::Credentials;
 use super::network::raise_open_files_limit;
-use super::service::{ListenerTls, Service};
+use super::service::{ListenerTls, Service, ServiceEvent};
 use crate::access::ApiAuthenticator;
 use crate::http::listener::{Acceptor, Listener};
 use crate::own_client::OwnClient;
@@ -34,7 +38,15 @@ pub struct ApiOptions {
 
 pub(super) struct Api {
     listener: Listener,
+    service: Arc<api_listener::Service>,
     has_policy: bool,
+    phase: Phase,
+}
+
+enum Phase {
+    Serving,
+    Draining(oneshot::Receiver<()>),
+    Drained,
 }
 
 impl Api {
@@ -64,21 +76,29 @@ impl Api {
         knobs.pull_bytes_max = knobs.pull_bytes_max.min(PULL_BYTES_MAX);
         let service = Arc::new(api_listener::Service::new(&knobs)?);
         let cluster = client.with_knobs(knobs);
-        let unconnected = service.clone();
-        let connect = async move {
-            let database = cluster.database(Gateway::limits(cluster.knobs())).await;
-            unconnected.set_gateway(Gateway::new(database));
-        };
+        let connect = async move { cluster.database(Gateway::limits(cluster.knobs())).await };
+        let background = service.clone().run(connect.boxed());
+        let shared = service.clone();
         let serve = move |socket, peer| {
             let authenticator =
                 access.clone().map(|access| Box::new(ApiAuthenticator { access, peer }) as _);
-            service.clone().serve(socket, authenticator)
+            shared.clone().serve(socket, authenticator)
         };
         let connections_max = CONNECTIONS_MAX.min(raise_open_files_limit() / 8);
         let acceptor =
             Acceptor::new(tls, credentials.revocation().clone(), connections_max, Box::new(serve));
-        let listener = Listener::start("api", listen, acceptor, Box::pin(connect))?;
-        Ok(Self { listener, has_policy: credentials.access().is_some() })
+        let listener = Listener::start("api", listen, acceptor, background)?;
+        let has_policy = credentials.access().is_some();
+        Ok(Self { listener, service, has_policy, phase: Phase::Serving })
+    }
+
+    /// Whether the node may shut down. The first call begins to drain the connections.
+    pub(super) fn poll_stop(&mut self) -> bool {
+        if matches!(self.phase, Phase::Serving) {
+            self.phase = Phase::Draining(self.listener.drain());
+            self.service.stop();
+        }
+        matches!(self.phase, Phase::Drained)
     }
 
     pub(super) const fn address(&self) -> SocketAddr {
@@ -87,6 +107,22 @@ impl Api {
 }
 
 impl Service for Api {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {
+        let Phase::Draining(drained) = &mut self.phase else { return None };
+        drained.poll_unpin(cx).is_ready().then(|| {
+            self.phase = Phase::Drained;
+            ServiceEvent::Progress
+        })
+    }
+
+    fn report(&self, status: &mut Status) {
+        status.api = Some(self.service.status());
+        if !matches!(self.phase, Phase::Serving) {
+            status.ready = false;
+            status.not_ready_reason = Some("stopping".to_owned());
+        }
+    }
+
     fn replace_tls(&mut self, tls: &ListenerTls) {
         let tls = if self.has_policy { &tls.optional_client_auth } else { &tls.strict };
         self.listener.replace_tls(with_alpn(tls));

@@ -134,6 +134,11 @@ impl Services {
         .await
     }
 
+    /// As [`Api::poll_stop`].
+    pub(super) fn poll_api_stop(&mut self) -> bool {
+        self.api.as_mut().is_none_or(Api::poll_stop)
+    }
+
     /// Ends the services that commit. The others end with the shell.
     pub(super) fn stop_writers(&mut self) {
         self.enforcer = None;

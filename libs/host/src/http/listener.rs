@@ -10,7 +10,7 @@ use api_listener::{Served, Socket};
 use futures_util::future::{BoxFuture, join};
 use rustls::ServerConfig;
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -20,6 +20,8 @@ use crate::worker::Worker;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait before another try to accept, when the system has no room for a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The longest wait for open connections at a stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The TLS settings of new connections; `None` serves plain HTTP.
 pub(crate) type Tls = Option<Arc<ServerConfig>>;
@@ -29,6 +31,8 @@ type Serve = Box<dyn Fn(Box<dyn Socket>, Peer) -> Served + Send + Sync>;
 pub(crate) struct Listener {
     address: SocketAddr,
     tls: watch::Sender<Tls>,
+    /// Takes a sender, which the thread drops when it has drained.
+    drain: Option<oneshot::Sender<oneshot::Sender<()>>>,
     _worker: Worker,
 }
 
@@ -36,7 +40,7 @@ pub(crate) struct Acceptor {
     tls: watch::Sender<Tls>,
     revocation: Revocation,
     /// Further connections wait to be accepted.
-    connections_max: usize,
+    slots: Arc<Semaphore>,
     serve: Serve,
 }
 
@@ -51,13 +55,22 @@ impl Listener {
         let socket = TcpListener::bind(listen)
             .with_context(|| format!("{name}_address: cannot listen on {listen}"))?;
         socket.set_nonblocking(true)?;
+        let (drain, drain_request) = oneshot::channel();
         Ok(Self {
+            drain: Some(drain),
             address: socket.local_addr()?,
             tls: acceptor.tls.clone(),
             _worker: Worker::start(name, async || {
-                join(background, acceptor.run(socket)).await;
+                join(background, acceptor.run_and_drain(socket, drain_request)).await;
             })?,
         })
+    }
+
+    /// Closes the port. The result ends when all connections have, or after [`DRAIN_TIMEOUT`].
+    pub(crate) fn drain(&mut self) -> oneshot::Receiver<()> {
+        let (until_drained, drained) = oneshot::channel();
+        let _has_ended = self.drain.take().map(|drain| drain.send(until_drained));
+        drained
     }
 
     pub(crate) const fn address(&self) -> SocketAddr {
@@ -81,7 +94,8 @@ impl Acceptor {
         connections_max: usize,
         serve: Serve,
     ) -> Self {
-        Self { tls: watch::Sender::new(tls), revocation, connections_max, serve }
+        let slots = Semaphore::new(connections_max).into();
+        Self { tls: watch::Sender::new(tls), revocation, slots, serve }
     }
 
     /// The box keeps other crates from compiling the loop again.
@@ -90,15 +104,28 @@ impl Acceptor {
         Box::pin(Arc::new(self).accept(socket))
     }
 
+    async fn run_and_drain(
+        self,
+        socket: TcpListener,
+        request: oneshot::Receiver<oneshot::Sender<()>>,
+    ) {
+        let slots = self.slots.clone();
+        let slot_count = slots.available_permits() as u32;
+        let _until_drained = tokio::select! {
+            () = self.run(socket) => return,
+            until_drained = request => until_drained,
+        };
+        let _timed_out = timeout(DRAIN_TIMEOUT, slots.acquire_many(slot_count)).await;
+    }
+
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         let listener = match tokio::net::TcpListener::from_std(listener) {
             Ok(listener) => listener,
             Err(error) => return tracing::error!(%error, "the HTTP listener failed"),
         };
-        let room = Arc::new(Semaphore::new(self.connections_max));
         loop {
             let slot =
-                Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
+                self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
             let (stream, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {

@@ -99,6 +99,10 @@ impl Scrape {
         for usage in status.permissions.iter().flatten().flat_map(|policy| &policy.usage) {
             self.take_all(table::PRINCIPAL, usage, &label("principal", &usage.principal));
         }
+        for calls in status.api.iter().flat_map(|api| &api.calls) {
+            let labels = [label("call", &calls.call), label("code", &calls.code)].concat();
+            self.take_all(table::API, calls, &labels);
+        }
         for certificate in &status.certificates {
             self.take_all(table::CERTIFICATE, certificate, &label("name", &certificate.name));
         }
@@ -177,6 +181,7 @@ fn rows() -> impl Iterator<Item = &'static Metric> {
         metrics(LEADER),
         metrics(LOG_SERVER),
         metrics(table::PRINCIPAL),
+        metrics(table::API),
         metrics(table::CERTIFICATE),
         metrics(table::PROXY),
         metrics(table::RESOLVER),

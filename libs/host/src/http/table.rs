@@ -3,7 +3,7 @@
 //! Names begin with `millrace_` and the role; counters end in `_total`, times are in seconds, sizes in bytes.
 //! Labels are of bounded sets: places of roles, numbers of nodes, names of phases and causes.
 
-use status::{Certificate, Group, Link, NodeHealth, Proxy, Resolver, Status, Usage};
+use status::{ApiCalls, Certificate, Group, Link, NodeHealth, Proxy, Resolver, Status, Usage};
 
 /// What a field becomes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -213,6 +213,11 @@ pub(super) const PRINCIPAL: &[Row<Usage>] = rows! { |usage|
         "Requests over a rate";
     "millrace_principal_refused_total": Counter(usage.refused),
         "Refusals due to a limit";
+};
+
+pub(super) const API: &[Row<ApiCalls>] = rows! { |calls|
+    "millrace_api_calls_total": Counter(calls.count),
+        "Calls that have ended";
 };
 
 pub(super) const CERTIFICATE: &[Row<Certificate>] = rows! { |certificate|

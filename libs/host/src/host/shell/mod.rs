@@ -156,7 +156,7 @@ impl Shell {
             if serving.is_some() && self.machine.is_serving() && self.start_services() {
                 self.announce(serving.take());
             }
-            if is_stopping && stop_by.is_none() && self.poll_archive_stop() {
+            if is_stopping && stop_by.is_none() && self.poll_services_stop() {
                 stop_by = Some(Instant::now() + STOP_DEADLINE);
                 self.step(Input::ShutDown);
                 continue;
@@ -269,9 +269,16 @@ impl Shell {
     }
 
     /// Whether the node may shut down. Until then, the archive needs recent reports of the other nodes.
-    fn poll_archive_stop(&mut self) -> bool {
-        let Some(archive) = &mut self.services.archive else { return true };
-        let is_done = archive.poll_stop(self.machine.node());
+    fn poll_services_stop(&mut self) -> bool {
+        let is_drained = self.services.poll_api_stop();
+        let Some(archive) = &mut self.services.archive else { return is_drained };
+        // A single node must archive the API's last commits. In a cluster the other nodes do that, and if
+        // all of them stop, they must hear of it at once.
+        if !is_drained && self.mesh.is_none() {
+            return false;
+        }
+        let is_done =
+            archive.poll_stop(self.machine.node()) && (is_drained || archive.refuses_commits());
         if !is_done {
             self.monitor.refresh_soon();
         }

@@ -1,0 +1,89 @@
+//! What all connections share.
+
+use std::sync::Arc;
+
+use api::{Gateway, Schema};
+use axum::Router;
+use common::Knobs;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper_util::service::TowerToHyperService;
+use millrace_client::Database;
+use tokio::sync::{Semaphore, SetOnce};
+
+use crate::availability::Availability;
+use crate::budget::Budget;
+use crate::counts::CallCounts;
+
+pub(crate) const PULLS_MAX: usize = 1024;
+pub(crate) const HEALTH_PATH: &str = "/grpc.health.v1.Health/";
+pub(crate) const REFLECTION_PATH: &str = "/grpc.reflection.";
+const STANDARD_REQUEST_BYTES_MAX: usize = 4096;
+
+pub struct Service {
+    pub(crate) gateway: SetOnce<Gateway>,
+    pub(crate) knobs: Knobs,
+    pub(crate) schema: Schema,
+    /// Health and reflection.
+    pub(crate) standard_services: TowerToHyperService<Router>,
+    pub(crate) budget: Budget,
+    /// Apart, so that stalled consumers do not stop other calls.
+    pub(crate) pull_budget: Budget,
+    pub(crate) pulls: Arc<Semaphore>,
+    pub(crate) availability: Availability,
+    pub(crate) counts: CallCounts,
+}
+
+impl Service {
+    pub fn new(knobs: &Knobs) -> anyhow::Result<Self> {
+        let availability = Availability::default();
+        Ok(Self {
+            gateway: SetOnce::new(),
+            knobs: knobs.clone(),
+            schema: Schema::default(),
+            standard_services: TowerToHyperService::new(standard_services(&availability)?),
+            budget: Budget::default(),
+            pull_budget: Budget::default(),
+            pulls: Semaphore::new(PULLS_MAX).into(),
+            availability,
+            counts: CallCounts::default(),
+        })
+    }
+
+    /// Runs until [`Service::stop`]. Until it has connected, calls wait briefly and are then refused.
+    pub fn run(self: Arc<Self>, connect: BoxFuture<'static, Database>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let set_gateway = |db: &Database| {
+                assert!(self.gateway.set(Gateway::new(db.clone())).is_ok(), "it runs once");
+            };
+            self.availability.run(connect.inspect(set_gateway)).await;
+        })
+    }
+
+    /// Ends the pulls, and closes each connection once its other calls have their responses.
+    pub fn stop(&self) {
+        self.availability.stop();
+    }
+
+    pub fn status(&self) -> status::Api {
+        status::Api { calls: self.counts.to_status() }
+    }
+}
+
+fn standard_services(availability: &Availability) -> anyhow::Result<Router> {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(api::DESCRIPTOR)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let path =
+        |version| format!("{REFLECTION_PATH}{version}.ServerReflection/ServerReflectionInfo");
+    let v1 = builder().build_v1()?.max_decoding_message_size(STANDARD_REQUEST_BYTES_MAX);
+    let alpha = builder().build_v1alpha()?.max_decoding_message_size(STANDARD_REQUEST_BYTES_MAX);
+    let health =
+        availability.health_service().max_decoding_message_size(STANDARD_REQUEST_BYTES_MAX);
+    Ok(Router::new()
+        .route_service(&path("v1"), v1)
+        .route_service(&path("v1alpha"), alpha)
+        .route_service(&format!("{HEALTH_PATH}{{method}}"), health))
+}
