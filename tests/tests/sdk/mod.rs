@@ -1,6 +1,7 @@
 //! `millrace-client` against real nodes.
 
 mod api;
+mod api_server;
 pub(crate) mod catalog;
 mod consumers;
 mod deletions;

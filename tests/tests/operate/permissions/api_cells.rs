@@ -52,3 +52,18 @@ pub(super) fn check(row: &mut Row<'_>, rig: &Rig) {
     }
     row.cell("list", "CMAWR", ask("list-streams", &json!({})).1[0].to_string().contains("a.log"));
 }
+
+#[test]
+fn only_an_anonymous_caller_is_asked_for_a_password() {
+    for anonymous in ["", "[principals.anonymous]\nread = ['*']"] {
+        let policy = format!("[principals.reader]\nread = ['*']\n{anonymous}");
+        let rig = Rig::start(Login::Password, &policy, &["reader", "unlisted"]);
+        let create = |user| {
+            let socket = rig.tls(rig.node.api(), None);
+            tests::api::post(socket, "create-stream", &authorization(user), r#"{"name": "s"}"#).0
+        };
+        tests::wait_until(|| create(Some(("reader", PASSWORD))) == 403);
+        assert_eq!(create(Some(("unlisted", PASSWORD))), 403);
+        assert_eq!([create(None), create(Some(("reader", "wrong")))], [401; 2]);
+    }
+}
