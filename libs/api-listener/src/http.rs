@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{Request, Version};
+use axum::http::Request;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
@@ -71,14 +71,12 @@ pub(crate) fn serve_calls(
     serve(builder, socket, handler, stop)
 }
 
-/// Reads the rest of a refused request in the background. Otherwise an HTTP/1 client that is still sending
+/// Reads the rest of a refused request in the background. Otherwise a client that is still sending
 /// gets a reset instead of the response.
 pub(crate) fn discard_body(mut request: Request<Incoming>, longest: Duration) {
-    if request.version() < Version::HTTP_2 {
-        tokio::spawn(tokio::time::timeout(longest, async move {
-            while let Some(Ok(_)) = request.body_mut().frame().await {}
-        }));
-    }
+    tokio::spawn(tokio::time::timeout(longest, async move {
+        while let Some(Ok(_)) = request.body_mut().frame().await {}
+    }));
 }
 
 fn serve(

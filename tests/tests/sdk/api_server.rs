@@ -1,5 +1,7 @@
 //! What load balancers and HTTP libraries expect of the API's port.
 
+mod http2;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
@@ -61,36 +63,6 @@ fn a_pull_fails_on_a_node_that_has_lost_its_cluster() {
 fn a_client_that_is_still_sending_gets_its_413() {
     with_stream(|node| {
         assert_eq!(post(socket(node.api()), "append", "", &" ".repeat(64 << 20)).0, 413);
-    });
-}
-
-#[test]
-fn calls_that_arrive_with_their_cancellations_leave_the_connection_open() {
-    const HEADERS: u8 = 1;
-    const RESET: u8 = 3;
-    const SETTINGS: u8 = 4;
-    const GO_AWAY: u8 = 7;
-    const LAST_STREAM: u32 = 401;
-    let frame = |kind, flags, stream: u32, body: &[u8]| {
-        [&[0, 0, body.len() as u8, kind, flags][..], &stream.to_be_bytes(), body].concat()
-    };
-    // `POST /` from HPACK's static table, without a body.
-    let request = |stream| frame(HEADERS, 5, stream, &[0x83, 0x86, 0x84]);
-    let mut frames = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])];
-    for stream in (1..LAST_STREAM).step_by(2) {
-        frames.extend([request(stream), frame(RESET, 0, stream, &[0, 0, 0, 8])]);
-    }
-    frames.push(request(LAST_STREAM));
-    with_stream(|node| {
-        let mut socket = socket(node.api());
-        socket.write_all(&frames.concat()).unwrap();
-        let mut head = [0; 9];
-        while head[5..] != LAST_STREAM.to_be_bytes() {
-            socket.read_exact(&mut head).unwrap();
-            assert_ne!(head[3], GO_AWAY);
-            socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).unwrap();
-        }
-        assert_eq!(head[3], HEADERS);
     });
 }
 

@@ -1,0 +1,63 @@
+//! Orders of HTTP/2 frames that a client library produces only by chance.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use super::{socket, with_stream};
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const GO_AWAY: u8 = 7;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+const CANCEL: u32 = 8;
+
+#[test]
+fn calls_that_arrive_with_their_cancellations_leave_the_connection_open() {
+    with_stream(|node| {
+        let cancelled = |id| [request(id, END_STREAM), frame(RESET, 0, id, &CANCEL.to_be_bytes())];
+        let frames = (1..401).step_by(2).flat_map(cancelled).chain([request(401, END_STREAM)]);
+        let mut socket = connect(node.api());
+        socket.write_all(&Vec::from_iter(frames.flatten())).unwrap();
+        expect_response(&mut socket, 401, GO_AWAY);
+    });
+}
+
+/// After a reset, curl drops the response.
+#[test]
+fn a_refused_call_is_not_reset_while_its_client_sends() {
+    with_stream(|node| {
+        let mut socket = connect(node.api());
+        for id in [1, 3] {
+            socket.write_all(&request(id, 0)).unwrap();
+            expect_response(&mut socket, id, RESET);
+        }
+    });
+}
+
+fn connect(address: &str) -> TcpStream {
+    let mut socket = socket(address);
+    socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+    socket.write_all(&frame(SETTINGS, 0, 0, &[])).unwrap();
+    socket
+}
+
+/// `POST /` from HPACK's static table, which the node refuses.
+fn request(id: u32, flags: u8) -> Vec<u8> {
+    frame(HEADERS, END_HEADERS | flags, id, &[0x83, 0x86, 0x84])
+}
+
+fn frame(kind: u8, flags: u8, id: u32, body: &[u8]) -> Vec<u8> {
+    [&[0, 0, body.len() as u8, kind, flags][..], &id.to_be_bytes(), body].concat()
+}
+
+fn expect_response(socket: &mut TcpStream, id: u32, forbidden_kind: u8) {
+    let mut head = [0; 9];
+    while head[3] != DATA || head[5..] != id.to_be_bytes() {
+        socket.read_exact(&mut head).unwrap();
+        assert_ne!(head[3], forbidden_kind);
+        socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).unwrap();
+    }
+}
