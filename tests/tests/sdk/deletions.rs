@@ -167,9 +167,11 @@ fn moving_the_live_streams_of_a_prefix_does_not_hide_a_loss_in_a_deleted_one() {
             let live = db.stream(&format!("{name}.live")).await.unwrap();
             let lost = db.stream(&format!("{name}.lost")).await.unwrap();
             let mut with_token = request.clone();
-            with_token["resume_token"] =
-                pull(node, request.clone()).pop().unwrap()["resume_token"].take();
-            db.advance_cursors(&name, &[&live], db.latest_version().await.unwrap()).await.unwrap();
+            let mut last = pull(node, request.clone()).pop().unwrap();
+            with_token["resume_token"] = last["resume_token"].take();
+            // A later version would let retention trim past the token.
+            let pulled = Version(last["version"].as_str().unwrap().parse().unwrap());
+            db.advance_cursors(&name, &[&live], pulled).await.unwrap();
             let unread = db.append(&lost, "unread").await.unwrap().version;
             let version = db.append(&live, "read").await.unwrap().version;
             db.delete(&lost).await.unwrap();
