@@ -5,6 +5,7 @@ import re
 from functools import partial
 
 from interop import install
+from interop.api.curl import Curl
 from interop.harness import ROOT, Context, expect, run, wait_until
 from interop.monitoring.load import commit_offset, start_nodes, writing
 from interop.monitoring.prometheus import RULES, Prometheus, alert_names
@@ -30,6 +31,7 @@ def check(context: Context) -> str:
     prometheus = Prometheus(context, {"millrace": cluster})
     cluster.cli("stream", "create", "orders")
     commit_offset(cluster, "billing", "orders", 0)
+    Curl([cluster.api[1]]).call("list-streams", {})
     text = RULES.read_text() + DASHBOARD.read_text() + MANUAL.read_text()
     metrics = sorted(set(re.findall(r"\bmillrace_[a-z_]+", text)))
     panels = json.loads(DASHBOARD.read_text())["panels"]
