@@ -103,7 +103,7 @@ S3_ENV = {"AWS_ACCESS_KEY_ID": "millrace", "AWS_SECRET_ACCESS_KEY": "backup-secr
 CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLICT_WORKLOADS]
 BENCHMARKS = {
     "compare": Benchmark(25, "cargo java venv postgres etcd", module("compare"), tables.compare),
-    "replicated": Benchmark(3, "", module("replicated"), tables.replicated),
+    "replicated": Benchmark(8, "", module("replicated"), tables.replicated),
     "pauses": Benchmark(
         2, "cargo root postgres", ignored_tests("faults::pauses::after_kills"), tables.pauses
     ),
