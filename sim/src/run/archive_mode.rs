@@ -165,14 +165,7 @@ impl Run {
             }
             let count = archive.read_count.get();
             let has_advanced = || archive.is_checked.get() || archive.read_count.get() > count;
-            // A restore may read thousands of tiny objects in turn before it returns a block.
-            let halfway = self.world.now().plus_ns(LIVENESS_MS / 2 * MS);
-            self.until("the archive", LIVENESS_MS, |run| {
-                if run.world.now() > halfway {
-                    archive.server.borrow_mut().use_least_latency();
-                }
-                has_advanced()
-            })?;
+            self.until("the archive", LIVENESS_MS, |_| has_advanced())?;
         }
         self.struck.extend(archive.server.borrow().counts.clone());
         let (epoch, mut logs) = (
