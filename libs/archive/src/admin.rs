@@ -10,7 +10,7 @@ use crate::format::manifest::Manifest;
 use crate::index::{Index, Query};
 use crate::location::Location;
 use crate::members::Home;
-use crate::read::{Checked, Depth, Ranges};
+use crate::read::{Checked, Ranges};
 use crate::snapshot::Snapshot;
 use crate::write::{Writer, rewrite};
 use crate::{ErrorKind, Hold, Reader, Result, Runtime, Settings, hold};
@@ -71,13 +71,12 @@ pub async fn transfer_archive(
 pub async fn verify_archive(reader: &Reader, mut report: impl FnMut(Checked)) -> Result<Version> {
     let end = existing(reader).await?.manifest.version;
     let mut position = Version::ZERO;
-    while position < end
-        && let Some(checked) = reader.check_next(position, Depth::Blocks).await?
-    {
-        position = checked.through;
-        report(checked);
+    loop {
+        let results = reader.check_several(position, end).await?;
+        let Some(last) = results.last() else { return Ok(end) };
+        position = last.through;
+        results.into_iter().for_each(&mut report);
     }
-    Ok(end)
 }
 
 /// The other locations that have blocks of the archive, according to the newest manifest that was read.

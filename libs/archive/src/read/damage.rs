@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use common::{StreamId, Version};
+use futures_util::future::try_join_all;
 
 use super::{ATTEMPTS_MAX, Reader};
 use crate::format::index::Span;
@@ -46,6 +47,28 @@ impl Checked {
 }
 
 impl Reader {
+    /// Checks the next spans in `(after, through]` concurrently, and returns consecutive results.
+    pub(crate) async fn check_several(
+        &self,
+        after: Version,
+        through: Version,
+    ) -> Result<Vec<Checked>> {
+        // A lost page is reported by the first check.
+        let spans = self.next_spans(&self.snapshot(), after, &|_| true).await.unwrap_or_default();
+        let mut starts = vec![after];
+        starts.extend(spans.windows(2).map(|pair| pair[0].through()));
+        starts.retain(|start| *start < through);
+        let checks = starts.iter().map(|start| self.check_next(*start, Depth::Blocks));
+        let mut results = Vec::<Checked>::new();
+        for (checked, start) in try_join_all(checks).await?.into_iter().zip(starts) {
+            // A newer manifest may have other spans.
+            if start == results.last().map_or(after, |last| last.through) {
+                results.extend(checked);
+            }
+        }
+        Ok(results)
+    }
+
     /// Checks the first span that ends above `after`, and notes its damage. `None` if there is none.
     pub(crate) async fn check_next(&self, after: Version, depth: Depth) -> Result<Option<Checked>> {
         let mut snapshot = self.snapshot();

@@ -1,6 +1,7 @@
 //! Reads and verifies all blocks of some streams, and reports the parts that are missing or damaged.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use common::archive::ArchivedBlock;
 use common::{StreamId, Version};
@@ -8,7 +9,7 @@ use futures_util::{StreamExt, stream};
 
 use super::Reader;
 use super::objects::{Object, READS_MAX};
-use crate::format::index::{Scope, Summary};
+use crate::format::index::{Scope, Span, Summary};
 use crate::format::manifest::Position;
 use crate::format::object::Chunk;
 use crate::index::Query;
@@ -39,24 +40,13 @@ impl Reader {
         position: &mut Version,
     ) -> Result<Option<Scanned>> {
         let is_wanted = |summary: &Summary| ranges.overlap(&summary.scope);
-        let query = Query::oldest(READS_MAX, *position, Version::MAX);
-        let mut found = snapshot.index.find(self, query, &is_wanted).await;
-        if found.as_ref().is_err_and(Error::is_damage) {
-            // Intact spans may precede the lost page.
-            found = snapshot.index.find(self, Query { count: 1, ..query }, &is_wanted).await;
-        }
-        let mut spans = match found {
+        let spans = match self.next_spans(snapshot, *position, &is_wanted).await {
             Ok(spans) => spans,
             Err(error) => {
                 *position = error.damaged_scope()?.through;
                 return Ok(Some(Scanned { blocks: Vec::new(), damage: vec![error] }));
             }
         };
-        while spans.len() > 1
-            && spans.iter().map(|span| span.summary.bytes).sum::<u64>() > STEP_BYTES
-        {
-            spans.pop();
-        }
         let Some(last) = spans.last() else { return Ok(None) };
         let rows =
             spans.iter().flat_map(|span| &span.objects).filter(|row| ranges.overlap(&row.scope));
@@ -71,6 +61,29 @@ impl Reader {
         }
         *position = last.through();
         Ok(Some(all))
+    }
+
+    /// The first wanted spans above `after`, as many as may be read at once.
+    pub(super) async fn next_spans(
+        &self,
+        snapshot: &Snapshot,
+        after: Version,
+        is_wanted: &dyn Fn(&Summary) -> bool,
+    ) -> Result<Vec<Rc<Span>>> {
+        let query = Query::oldest(READS_MAX, after, Version::MAX);
+        let mut spans = match snapshot.index.find(self, query, is_wanted).await {
+            // Intact spans may precede the lost page.
+            Err(error) if error.is_damage() => {
+                snapshot.index.find(self, Query { count: 1, ..query }, is_wanted).await?
+            }
+            found => found?,
+        };
+        while spans.len() > 1
+            && spans.iter().map(|span| span.summary.bytes).sum::<u64>() > STEP_BYTES
+        {
+            spans.pop();
+        }
+        Ok(spans)
     }
 }
 
