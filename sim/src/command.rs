@@ -16,7 +16,9 @@ use std::sync::{Mutex, OnceLock};
 use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
-use sim::run::{Options, Outcome, run, run_archive, run_kafka, run_liveness, run_tables};
+use sim::run::{
+    Options, Outcome, run, run_archive, run_kafka, run_liveness, run_old_rebuild, run_tables,
+};
 
 /// The exit code when a seed has failed.
 const FAILED: u8 = 10;
@@ -109,6 +111,7 @@ enum Mode {
     Tables,
     Liveness,
     Archive,
+    OldRebuild,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -126,6 +129,9 @@ struct ModeArgs {
     /// Add an archive in a faulty bucket, two archivers, and small disk budgets
     #[arg(long)]
     archive: bool,
+    /// End with the rebuild of a log that a leader of 0.2.0 has begun
+    #[arg(long)]
+    old_rebuild: bool,
 }
 
 impl Mode {
@@ -135,6 +141,7 @@ impl Mode {
             ModeArgs { tables: true, .. } => Self::Tables,
             ModeArgs { liveness: true, .. } => Self::Liveness,
             ModeArgs { archive: true, .. } => Self::Archive,
+            ModeArgs { old_rebuild: true, .. } => Self::OldRebuild,
             _ => Self::Native,
         }
     }
@@ -146,6 +153,7 @@ impl Mode {
             Self::Tables => " --tables",
             Self::Liveness => " --liveness",
             Self::Archive => " --archive",
+            Self::OldRebuild => " --old-rebuild",
         }
     }
 
@@ -156,6 +164,7 @@ impl Mode {
             Self::Tables => run_tables(seed, options),
             Self::Liveness => run_liveness(seed, options),
             Self::Archive => run_archive(seed, options),
+            Self::OldRebuild => run_old_rebuild(seed, options),
         }
     }
 }

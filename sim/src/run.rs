@@ -44,6 +44,7 @@ use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 #[cfg(feature = "kafka")]
 pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
+pub use self::old_rebuild::run_old_rebuild;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
 use crate::clock::{MS, Moment};
@@ -127,19 +128,13 @@ pub struct Outcome {
 /// Runs a seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
-    run_config(native_config(seed), options)
+    run_config(Config::draw(Randomness::new(seed)), options)
 }
 
 /// Runs a seed with a configuration of its own.
 #[must_use]
 pub fn run_config(config: Config, options: &Options) -> Outcome {
     run_with(config, options, Run::through_all_phases)
-}
-
-fn native_config(seed: u64) -> Config {
-    let mut config = Config::draw(Randomness::new(seed));
-    old_rebuild::sometimes_prepare(&mut config);
-    config
 }
 
 fn run_with(
@@ -350,15 +345,16 @@ impl Run {
         self.advance(AFTER_CHAOS_MS)
     }
 
-    fn through_all_phases(&mut self) -> Result<(), Violation> {
+    fn through_warm_up(&mut self) -> Result<(), Violation> {
         self.start_audit();
         self.start_all();
-        self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
+        self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())
+    }
+
+    fn through_all_phases(&mut self) -> Result<(), Violation> {
+        self.through_warm_up()?;
         self.through_chaos()?;
-        if self.config.rates.configure_ms == old_rebuild::CONFIGURE_MS {
-            self.request_more_replicas()?;
-            self.begin_old_rebuild()?;
-        } else if self.config.seed.is_multiple_of(3) {
+        if self.config.seed.is_multiple_of(3) {
             self.begin_old_rebuild()?;
         }
         self.through_end()

@@ -222,6 +222,7 @@ fn run_all(
             Mode::Kafka => &KAFKA_COUNTS,
             Mode::Tables => &TABLE_COUNTS,
             Mode::Archive => &ARCHIVE_COUNTS,
+            Mode::OldRebuild => &["configure.old_rebuild"],
         };
         let is_hit =
             |name: &str| summary.faults.contains_key(name) || summary.marks.contains_key(name);

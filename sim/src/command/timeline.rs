@@ -19,6 +19,7 @@ pub(super) fn draw(
         Mode::Tables => Clients::Tables,
         Mode::Liveness => Clients::Liveness,
         Mode::Archive => Clients::Archive,
+        Mode::OldRebuild => Clients::OldRebuild,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

@@ -5,36 +5,55 @@ use common::configuration::Reconfiguration;
 use common::register::RegisterState;
 use common::{NodeId, Prng};
 
-use super::{LOOK_MS, Run};
+use super::{LOOK_MS, Options, Outcome, Run, run_with};
 use crate::disk::Crash;
 use crate::oracle::Violation;
+use crate::random::Randomness;
 use crate::swarm::Config;
+use crate::timeline::Recorder;
 
 /// The longest wait for a change to begin, or for an epoch without the log server.
 const WAIT_MS_MAX: u64 = 2_000;
 pub(super) const OLD_REBUILD: &str = "configure.old_rebuild";
 /// No random change is planned at this rate, so the run's only change is the one with the rebuild.
-pub(super) const CONFIGURE_MS: u64 = 1 << 32;
+const CONFIGURE_MS: u64 = 1 << 32;
 
-/// Makes some runs fit for a rebuild, which random layouts and faults almost never are.
-pub(super) fn sometimes_prepare(config: &mut Config) {
-    let layout = &config.layout;
-    let is_fit = layout.replication == 2 && layout.log_servers.len() >= 3;
-    if is_fit && !config.is_calm && Prng::derive(config.seed, OLD_REBUILD, 0).chance(1, 4) {
-        config.rates.spare_what_is_durable();
-        config.rates.lose_ms = 0;
-        config.rates.configure_ms = CONFIGURE_MS;
-    }
+/// Runs a seed that ends with a rebuild, which plain runs reach only once in hundreds.
+#[must_use]
+pub fn run_old_rebuild(seed: u64, options: &Options) -> Outcome {
+    run_seed(seed, options, None)
+}
+
+pub(super) fn run_seed(seed: u64, options: &Options, recorder: Option<Recorder>) -> Outcome {
+    let mut seeds = Prng::derive(seed, OLD_REBUILD, 0);
+    let mut configs = core::iter::repeat_with(|| Config::draw(Randomness::new(seeds.next())));
+    let mut config = configs.find(allows_rebuild).expect("the draws do not end");
+    config.seed = seed;
+    config.rates.configure_ms = CONFIGURE_MS;
+    run_with(config, options, |run| {
+        run.recorder = recorder;
+        run.through_warm_up()?;
+        run.through_chaos()?;
+        run.request_more_replicas()?;
+        run.begin_old_rebuild()?;
+        run.through_end()
+    })
+}
+
+/// The rebuild discards one of two replicas, so the other must be intact.
+fn allows_rebuild(Config { layout, rates, is_calm, .. }: &Config) -> bool {
+    let keeps_data = !rates.may_rot() && rates.bad_disk_ms == 0 && rates.lose_ms == 0;
+    layout.replication == 2 && layout.log_servers.len() >= 3 && keeps_data && !is_calm
 }
 
 impl Run {
     /// Gives every log server more streams, so that a rebuilt one serves while the others still copy.
-    pub(super) fn request_more_replicas(&mut self) -> Result<(), Violation> {
+    fn request_more_replicas(&mut self) -> Result<(), Violation> {
         let mut wanted = Reconfiguration::default();
         wanted.replication = Some(3);
         self.request(wanted);
         for _ in 0..WAIT_MS_MAX / LOOK_MS {
-            if self.world.register_state().membership.seats.configuration().change.is_some() {
+            if self.is_changing() {
                 break;
             }
             self.advance(LOOK_MS)?;

@@ -35,6 +35,10 @@ pub(super) struct Reconfigurations {
 }
 
 impl Run {
+    pub(super) fn is_changing(&self) -> bool {
+        self.world.register_state().membership.seats.configuration().change.is_some()
+    }
+
     pub(super) fn reconfigure(&mut self, draw: u64) {
         self.request(self.draw_request(&mut Prng::new(draw)));
     }
@@ -73,9 +77,7 @@ impl Run {
 
     /// Few changes finish among the faults, so clients go on through the last one's copying and switch.
     pub(super) fn work_during_change(&mut self) -> Result<(), Violation> {
-        let is_changing = |run: &Self| {
-            run.world.register_state().membership.seats.configuration().change.is_some()
-        };
+        let is_changing = |run: &Self| run.is_changing();
         for _ in 0..WORK_MS_MAX / AFTER_CHAOS_MS {
             let is_last = !is_changing(self);
             if self.reconfigurations.count > 0 {

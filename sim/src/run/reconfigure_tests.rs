@@ -42,16 +42,12 @@ fn absent(run: &Run) -> Vec<NodeId> {
     run.world.register_state().generations.pop().unwrap().absent
 }
 
-fn is_changing(run: &Run) -> bool {
-    run.world.register_state().membership.seats.configuration().change.is_some()
-}
-
 /// Begins a change of three log servers with two replicas, then tries to lose n3.
 fn lose_during(wanted: Reconfiguration) -> Run {
     let mut run = warm_run_with(vec![1, 2, 3], 2);
     run.advance(200).unwrap();
     run.request(wanted);
-    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.until("the change", LIVENESS_MS, Run::is_changing).unwrap();
     run.turn(Turn::Fault(Fault::Lose { node: 3, removed_after_ms: 100 }));
     run
 }
@@ -67,10 +63,10 @@ fn a_change_discards_no_log_and_waits_for_a_log_server_that_is_missing() {
     let mut wanted = Reconfiguration::default();
     wanted.remove = vec![NodeId(3)];
     run.request(wanted);
-    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.until("the change", LIVENESS_MS, Run::is_changing).unwrap();
     run.world.crash(NodeId(4), Crash::Kill);
     run.advance(3_000).unwrap();
-    assert_eq!((absent(&run), is_changing(&run)), (vec![NodeId(4)], true));
+    assert_eq!((absent(&run), run.is_changing()), (vec![NodeId(4)], true));
 
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
     let last = run.world.register_state().generations.pop().unwrap();
@@ -86,7 +82,7 @@ fn old_rebuild_run() -> Run {
     let mut wanted = Reconfiguration::default();
     wanted.remove = vec![NodeId(3)];
     run.request(wanted);
-    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.until("the change", LIVENESS_MS, Run::is_changing).unwrap();
     run.begin_old_rebuild().unwrap();
     assert_eq!(run.struck.get(old_rebuild::OLD_REBUILD), Some(&1));
     run
@@ -97,7 +93,7 @@ fn a_rebuild_of_an_old_leader_is_finished() {
     let mut run = old_rebuild_run();
     until_mark(&mut run, Mark::ObsoleteLogDiscarded);
     run.through_end().unwrap();
-    assert!(!is_changing(&run) && run.marks.contains_key(&Mark::HistoryAttached));
+    assert!(!run.is_changing() && run.marks.contains_key(&Mark::HistoryAttached));
 }
 
 #[test]
@@ -168,7 +164,7 @@ fn adding_a_log_server_at_replication_two_survives_the_loss_of_another() {
     wanted.add = vec![NodeId(4)];
     let mut run = lose_during(wanted);
     assert_eq!(run.struck.get(reconfigure::LOSS_DURING_CHANGE), Some(&1));
-    run.until("the switch", LIVENESS_MS, |run| !is_changing(run)).unwrap();
+    run.until("the switch", LIVENESS_MS, |run| !run.is_changing()).unwrap();
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
     let last = run.world.register_state().generations.pop().unwrap();
     assert_eq!(BTreeSet::from_iter(last.log_servers), [1, 2, 4, 5].map(NodeId).into());
@@ -180,7 +176,7 @@ fn raising_replication_from_two_survives_the_loss_of_a_log_server() {
     wanted.replication = Some(3);
     let mut run = lose_during(wanted);
     assert_eq!(run.world.lost(), Some(NodeId(3)));
-    run.until("the switch", LIVENESS_MS, |run| !is_changing(run)).unwrap();
+    run.until("the switch", LIVENESS_MS, |run| !run.is_changing()).unwrap();
     run.through_chaos().and_then(|()| run.through_end()).unwrap();
     let last = run.world.register_state().generations.pop().unwrap();
     assert_eq!((last.replication, last.log_servers.len()), (3, 3));
@@ -237,7 +233,7 @@ fn healing_does_not_turn_spreading_on() {
 #[test]
 fn healing_is_cancelled_if_the_log_server_returns_first() {
     let mut run = healing_run();
-    run.until("the change", LIVENESS_MS, is_changing).unwrap();
+    run.until("the change", LIVENESS_MS, Run::is_changing).unwrap();
     // The switch waits for n4.
     run.world.crash(NodeId(4), Crash::Kill);
     run.through_chaos().and_then(|()| run.through_end()).unwrap();

@@ -1,8 +1,10 @@
 //! Runs that also record a timeline.
 
 use super::async_clients::{run_async, tables_phases};
-use super::{Options, Outcome, Run, Turn, native_config, run_with};
+use super::{Options, Outcome, Run, Turn, run_with};
 use crate::clock::Moment;
+use crate::random::Randomness;
+use crate::swarm::Config;
 use crate::timeline::{Recorder, Timeline};
 use crate::world::Happened;
 
@@ -21,6 +23,8 @@ pub enum Clients {
     Liveness,
     /// As in [`run_archive`](super::run_archive).
     Archive,
+    /// As in [`run_old_rebuild`](super::run_old_rebuild).
+    OldRebuild,
 }
 
 /// Runs a seed and records its timeline.
@@ -28,11 +32,12 @@ pub enum Clients {
 pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome, Timeline) {
     let recorder = Recorder::default();
     let outcome = match clients {
-        Clients::Native => run_with(native_config(seed), options, |run| {
+        Clients::Native => run_with(Config::draw(Randomness::new(seed)), options, |run| {
             run.recorder = Some(recorder.clone());
             run.through_all_phases()
         }),
         Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
+        Clients::OldRebuild => super::old_rebuild::run_seed(seed, options, Some(recorder.clone())),
         Clients::Archive => super::archive_mode::run_seed(seed, options, Some(&recorder)),
         #[cfg(feature = "kafka")]
         Clients::Kafka => run_async(seed, options, |run, tick, rng| {
