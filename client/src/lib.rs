@@ -35,6 +35,7 @@ mod audit;
 mod batch;
 #[cfg(feature = "face")]
 pub mod discovery;
+mod empty_ranges;
 mod error;
 pub mod handle;
 mod interactive;
@@ -72,6 +73,7 @@ pub use view::{View, ViewLoader};
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::last_cursors_catalog;
     pub use crate::snapshot::partitions::TemporaryDirectory;

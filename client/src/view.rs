@@ -12,13 +12,14 @@
 //! on the number of changes, not on the size of the view.
 
 use core::ops::Bound;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 
 use bytes::Bytes;
 use common::message::{Row, RowQuery, Rows};
 use common::record::{Op, Record};
 use common::{Code, Position, StreamId, Version};
 
+use crate::empty_ranges::{EmptyRanges, Scanned};
 use crate::view_key::Key;
 use crate::{Batch, Delivered, Error, RecordRun, row};
 
@@ -26,11 +27,15 @@ use crate::{Batch, Delivered, Error, RecordRun, row};
 const KEY_OVERHEAD_BYTES: usize = 176;
 const VALUE_OVERHEAD_BYTES: usize = 96;
 
+/// A key's values, by version ascending; `None` is a delete.
+type History = Vec<(Position, Option<Bytes>)>;
+type Values = BTreeMap<Key, History>;
+
 /// A multi-version key-value state that follows streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// Each key's values, by version ascending; `None` is a delete.
-    values: BTreeMap<Key, Vec<(Position, Option<Bytes>)>>,
+    values: Values,
+    empty_ranges: BTreeMap<StreamId, EmptyRanges>,
     /// The version and key of each change, in order. Pruning visits only these.
     changes: VecDeque<(Version, Key)>,
     through: Version,
@@ -160,6 +165,9 @@ impl View {
         // Copies, because a slice would keep its whole pull response in memory.
         let value = || Bytes::copy_from_slice(&record.value);
         let moved = deleted.take();
+        if let (Op::Put, Some(ranges)) = (record.op, self.empty_ranges.get_mut(&stream)) {
+            ranges.note_put(&record.key);
+        }
         match record.op {
             Op::Append if row::is_truncate(record) => self.truncate(position, stream),
             Op::Append => {}
@@ -259,6 +267,31 @@ impl View {
         if query.is_reverse { query.take(rows.rev()) } else { query.take(rows) }
     }
 
+    /// Like [`View::rows`], but remembers where many rows are deleted, and skips those the next time.
+    #[doc(hidden)]
+    pub fn rows_skipping(
+        &mut self,
+        stream: StreamId,
+        query: &RowQuery,
+        at: Version,
+    ) -> Result<Rows, Error> {
+        if query.is_key() {
+            return self.rows(stream, query, at);
+        }
+        self.check_version(at)?;
+        let values = &self.values;
+        let source = |begin: Bytes, end: Option<Bytes>| {
+            let mut all = histories(values, stream, &begin, end.as_deref());
+            let all =
+                core::iter::from_fn(
+                    move || if query.is_reverse { all.next_back() } else { all.next() },
+                );
+            all.map(move |(key, history)| Ok(scanned(key, history, at)))
+        };
+        let known = self.empty_ranges.entry(stream).or_default();
+        query.take(EmptyRanges::scan(known, query.clone(), at, source))
+    }
+
     fn range(
         &self,
         stream: StreamId,
@@ -267,13 +300,7 @@ impl View {
         at: Version,
     ) -> Result<impl DoubleEndedIterator<Item = Row> + use<'_>, Error> {
         self.check_version(at)?;
-        let first = Bound::Included(Key::new(stream, begin));
-        let end = match (end, stream.0.checked_add(1)) {
-            (Some(end), _) => Bound::Excluded(Key::new(stream, end.max(begin))),
-            (None, Some(next)) => Bound::Excluded(Key::new(StreamId(next), &[])),
-            (None, None) => Bound::Unbounded,
-        };
-        Ok(self.values.range((first, end)).filter_map(move |(key, history)| {
+        Ok(histories(&self.values, stream, begin, end).filter_map(move |(key, history)| {
             value_at(history, at).map(|(position, value)| Row::new(key.to_bytes(), value, position))
         }))
     }
@@ -313,6 +340,29 @@ impl View {
             }
         }
     }
+}
+
+fn histories<'a>(
+    values: &'a Values,
+    stream: StreamId,
+    begin: &[u8],
+    end: Option<&[u8]>,
+) -> btree_map::Range<'a, Key, History> {
+    let end = match (end, stream.0.checked_add(1)) {
+        (Some(end), _) => Bound::Excluded(Key::new(stream, end.max(begin))),
+        (None, Some(next)) => Bound::Excluded(Key::new(StreamId(next), &[])),
+        (None, None) => Bound::Unbounded,
+    };
+    values.range((Bound::Included(Key::new(stream, begin)), end))
+}
+
+fn scanned(key: &Key, history: &History, at: Version) -> Scanned<Row> {
+    if matches!(history.last(), Some((of, None)) if of.version <= EmptyRanges::horizon(at)) {
+        return Scanned::Deleted(1);
+    }
+    let key = key.to_bytes();
+    let row = value_at(history, at).map(|(position, value)| Row::new(key.clone(), value, position));
+    Scanned::Key(key, row)
 }
 
 /// Includes the key, of which each change keeps a copy.

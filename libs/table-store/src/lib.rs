@@ -9,16 +9,21 @@
 
 mod sort;
 
+use std::cell::RefCell;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::{Buf, Bytes};
 use client::Error;
-use common::{Code, StreamId};
+use client::internal::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
+use common::message::RowQuery;
+use common::{Code, StreamId, Version};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
@@ -42,6 +47,8 @@ const FIRST_LEVEL_RUNS_MAX: usize = 24;
 const CURRENT_FILE: &str = "current";
 /// Enough for a data file's table of contents and its trailer.
 const TAIL_BYTES_MAX: u64 = 4096;
+/// The tree does not tell how many tombstones a scan passes, so a step of this long counts as many.
+const SLOW_STEP: Duration = Duration::from_micros(200);
 
 #[derive(Clone)]
 pub struct DiskStore {
@@ -58,8 +65,11 @@ struct DiskEngine {
     tree: Option<AnyTree>,
     sequence: SequenceNumberCounter,
     flushing: Job,
+    /// What `flushing` stores.
+    writes: Arc<[Write]>,
     compacting: Job,
     may_need_compaction: bool,
+    empty_ranges: RefCell<EmptyRanges>,
 }
 
 /// Background work that returns whether it has changed the tree. Dropping waits for it.
@@ -147,8 +157,10 @@ impl Store for DiskStore {
             tree: Some(self.open_tree(table, &sequence)?),
             sequence,
             flushing: Job::default(),
+            writes: Arc::default(),
             compacting: Job::default(),
             may_need_compaction: true,
+            empty_ranges: RefCell::default(),
         }))
     }
 
@@ -168,6 +180,33 @@ impl DiskEngine {
     const fn tree(&self) -> &AnyTree {
         self.tree.as_ref().expect("an engine is dropped after an error")
     }
+
+    fn scan(
+        &self,
+        keys: Range<Vec<u8>>,
+        is_reverse: bool,
+    ) -> impl Iterator<Item = Result<Scanned<(Bytes, Bytes)>, Error>> {
+        let mut entries = guarded(|| Ok(self.tree().range(keys, SeqNo::MAX, None)));
+        let mut next = move || {
+            let entries = entries.as_mut().map_err(|error| error.clone())?;
+            let entry = guarded(|| {
+                if is_reverse { entries.next_back() } else { entries.next() }
+                    .map(Guard::into_inner)
+                    .transpose()
+            })?;
+            Ok(entry.map(|(key, value)| {
+                let key = Bytes::copy_from_slice(&key);
+                Scanned::Key(key.clone(), Some((key, Bytes::copy_from_slice(&value))))
+            }))
+        };
+        let steps = std::iter::repeat_with(move || {
+            let began = Instant::now();
+            let entry = next().transpose();
+            let count = if began.elapsed() > SLOW_STEP { DELETED_ROWS_MIN } else { 0 };
+            [Some(Ok(Scanned::Deleted(count))), entry]
+        });
+        steps.flatten().map_while(|step| step)
+    }
 }
 
 impl Engine for DiskEngine {
@@ -176,23 +215,19 @@ impl Engine for DiskEngine {
     }
 
     fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
-        let mut entries = guarded(|| Ok(self.tree().range(begin..end, SeqNo::MAX, None)));
-        let mut next = move || {
-            let entries = entries.as_mut().map_err(|error| error.clone())?;
-            let entry = guarded(|| {
-                if is_reverse { entries.next_back() } else { entries.next() }
-                    .map(Guard::into_inner)
-                    .transpose()
-            })?;
-            Ok(entry
-                .map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
+        let mut query = RowQuery::range(begin.into(), Some(end.into()));
+        query.is_reverse = is_reverse;
+        let source = move |begin: Bytes, end: Option<Bytes>| {
+            self.scan(begin.into()..end.expect("the range has an end").into(), is_reverse)
         };
-        Box::new(std::iter::from_fn(move || next().transpose()))
+        Box::new(EmptyRanges::scan(self.empty_ranges.borrow_mut(), query, Version::ZERO, source))
     }
 
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error> {
         assert!(self.flushing.0.is_none(), "a write to an engine that is not ready");
         let number = self.sequence.next();
+        self.writes = writes.into();
+        let writes = self.writes.clone();
         self.flushing = Job::start(self.tree(), move |tree| {
             let run = sort::last_by_key(&writes).map(|(key, value)| {
                 let kind = if value.is_empty() { ValueType::Tombstone } else { ValueType::Value };
@@ -215,6 +250,12 @@ impl Engine for DiskEngine {
     fn poll(&mut self) -> Result<bool, Error> {
         guarded(|| Ok(self.store.check_space()?))?;
         self.may_need_compaction |= self.flushing.take_result()? | self.compacting.take_result()?;
+        if self.flushing.0.is_none() {
+            // Not earlier, or a scan during the flush could find their range empty again.
+            for write in std::mem::take(&mut self.writes).iter().filter(|of| of.value().is_some()) {
+                self.empty_ranges.get_mut().note_put(write.key());
+            }
+        }
         if self.compacting.0.is_none() && std::mem::take(&mut self.may_need_compaction) {
             self.compacting = Job::start(self.tree(), |tree| {
                 let before = tree.current_version().id();
@@ -323,6 +364,21 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let refused = DiskStore::new(directory.path(), u64::MAX).open(TABLE).err();
         assert_eq!(refused.map(|error| error.code()), Some(Code::DiskFull));
+    }
+
+    #[test]
+    fn a_put_among_tombstones_is_found_after_scans_during_its_flush() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut engine = DiskStore::new(directory.path(), 0).open(TABLE).unwrap();
+        let write = |text: String| Write { bytes: text.into(), key_length: 5 };
+        let deletes = (0..20_000).map(|key| write(format!("{key:05}"))).collect();
+        let puts = [9000, 100, 15_000].map(|key| vec![write(format!("{key:05}value"))]);
+        for (count, writes) in [deletes].into_iter().chain(puts).enumerate() {
+            let scan = |of: &dyn Engine| of.range("0".into(), "9".into(), count % 2 == 0).count();
+            engine.write(writes).unwrap();
+            while scan(&*engine) <= count && !engine.poll().unwrap() {}
+            assert_eq!(scan(&*engine), count);
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub trait Store {
 /// One ordered map.
 pub trait Engine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// The entries in `begin..end`.
+    /// The entries in `begin..end`. Only one scan may be open.
     fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_>;
     /// Starts to store the writes, atomically; the last of a key counts. Reads may see them at any time from
     /// now on. The engine must be ready.

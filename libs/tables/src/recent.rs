@@ -31,6 +31,14 @@ pub(crate) struct RecentChanges {
     indexed_count: usize,
 }
 
+pub(crate) struct ChangedKey<'a> {
+    pub(crate) key: &'a [u8],
+    /// The last change through the version that is read.
+    pub(crate) write: Option<&'a Write>,
+    /// The version of the newest change, if that is a delete.
+    pub(crate) deleted_since: Option<Version>,
+}
+
 struct Change {
     write: Write,
     version: Version,
@@ -69,17 +77,20 @@ impl RecentChanges {
         self.last_through(self.index.get(key)?, at)
     }
 
-    /// The last change through `at` of each key in `begin..end`.
+    /// The changed keys in `begin..end`. Call [`Self::update_index`] first.
     pub(crate) fn range<'a>(
-        &'a mut self,
+        &'a self,
         begin: &[u8],
         end: &[u8],
         at: Version,
-    ) -> impl DoubleEndedIterator<Item = &'a Write> + use<'a> {
-        self.update_index();
-        let this = &*self;
-        let keys = this.index.range::<[u8], _>((Bound::Included(begin), Bound::Excluded(end)));
-        keys.filter_map(move |(_, numbers)| this.last_through(numbers, at))
+    ) -> impl DoubleEndedIterator<Item = ChangedKey<'a>> + use<'a> {
+        assert_eq!(self.indexed_count, self.queue.len(), "a scan of an outdated index");
+        let keys = self.index.range::<[u8], _>((Bound::Included(begin), Bound::Excluded(end)));
+        keys.map(move |(key, numbers)| {
+            let last = self.change(*numbers.back().expect("an indexed key has a change"));
+            let deleted_since = last.write.value().is_none().then_some(last.version);
+            ChangedKey { key, write: self.last_through(numbers, at), deleted_since }
+        })
     }
 
     /// Selects whole versions for the engine, and raises `floor` to the last: those through `floor`, those
@@ -120,7 +131,7 @@ impl RecentChanges {
         });
     }
 
-    fn update_index(&mut self) {
+    pub(crate) fn update_index(&mut self) {
         for (number, change) in (self.first_number + self.indexed_count as u64..)
             .zip(self.queue.range(self.indexed_count..))
         {
@@ -132,9 +143,12 @@ impl RecentChanges {
     }
 
     fn last_through(&self, numbers: &VecDeque<u64>, at: Version) -> Option<&Write> {
-        let change = |number: &u64| &self.queue[(number - self.first_number) as usize];
-        let count = numbers.partition_point(|number| change(number).version <= at);
-        Some(&change(&numbers[count.checked_sub(1)?]).write)
+        let count = numbers.partition_point(|number| self.change(*number).version <= at);
+        Some(&self.change(numbers[count.checked_sub(1)?]).write)
+    }
+
+    fn change(&self, number: u64) -> &Change {
+        &self.queue[(number - self.first_number) as usize]
     }
 }
 
@@ -159,7 +173,9 @@ fn reads_and_writes_agree_with_a_plain_list_of_changes() {
             let at = version.minus_saturating(prng.below(9));
             let through = plain.iter().filter(|(version, ..)| *version <= at);
             let last = BTreeMap::from_iter(through.map(|(_, key, bytes)| (key, bytes)));
-            assert!(recent.range(b"r", b"s", at).map(|write| &write.bytes).eq(last.into_values()));
+            recent.update_index();
+            let writes = recent.range(b"r", b"s", at).filter_map(|changed| changed.write);
+            assert!(writes.map(|write| &write.bytes).eq(last.into_values()));
         }
         if prng.chance(1, 3) {
             recent.drop_stored();

@@ -8,17 +8,19 @@
 //! Numbers are big-endian. An engine without a matching 's' is cleared, so formats need no migration.
 
 use core::cmp::Ordering;
+use core::iter::from_fn;
 use core::time::Duration;
 
 use bytes::{Buf, Bytes};
+use client::internal::{EmptyRanges, Scanned};
 use client::{Error, RecordRun, row};
 use common::message::{Row, RowQuery, Rows};
 use common::record::Op;
 use common::table::BOUND_BYTES_MAX;
 use common::{Code, Position, Version};
 
-use crate::recent::RecentChanges;
-use crate::{Engine, Write};
+use crate::recent::{ChangedKey, RecentChanges};
+use crate::{Engine, Entries, Write};
 
 const FORMAT: u8 = 1;
 const ROW_PREFIX: &[u8] = b"r";
@@ -37,6 +39,7 @@ pub(crate) struct VersionedRows {
     /// A snapshot is being applied, so the engine cannot be resumed from.
     is_in_snapshot: bool,
     recent: RecentChanges,
+    empty_ranges: EmptyRanges,
     /// The previous record, if it is a delete. It waits, because only a partial put after it needs the row.
     pending_delete: Option<(Bytes, Position, Duration)>,
 }
@@ -57,6 +60,7 @@ impl VersionedRows {
             floor: Version(floor.unwrap_or(0)),
             is_in_snapshot: false,
             recent: RecentChanges::default(),
+            empty_ranges: EmptyRanges::default(),
             pending_delete: None,
         })
     }
@@ -80,20 +84,15 @@ impl VersionedRows {
         if at < self.floor {
             return Err(too_old());
         }
-        let (begin, end) = (&query.begin, query.end.as_ref());
-        if end.is_some_and(|end| end <= begin) {
-            return Ok(Rows::default());
-        }
-        let (begin, end) = (row_key(begin), end.map_or(STATE_KEY.to_vec(), |end| row_key(end)));
-        let recent = self.recent.range(&begin, &end, at);
-        let stored = self.engine.range(begin, end, query.is_reverse);
-        let stored =
-            stored.map(|entry| entry.and_then(|(key, value)| decode(key.slice(1..), value)));
-        if query.is_reverse {
-            query.take(merge(recent.rev(), stored, Ordering::Greater))
-        } else {
-            query.take(merge(recent, stored, Ordering::Less))
-        }
+        self.recent.update_index();
+        let Self { recent, engine, empty_ranges, .. } = self;
+        let source = |begin: Bytes, end: Option<Bytes>| {
+            let begin = row_key(&begin);
+            let end = end.map_or(STATE_KEY.to_vec(), |end| row_key(&end));
+            let changed = recent.range(&begin, &end, at);
+            merge(changed, engine.range(begin, end, query.is_reverse), query.is_reverse, at)
+        };
+        query.take(EmptyRanges::scan(empty_ranges, query.clone(), at, source))
     }
 
     /// Applies the next records, as a `client::View` does.
@@ -188,6 +187,9 @@ impl VersionedRows {
     }
 
     fn change(&mut self, key: &[u8], position: Position, value: Option<&[u8]>, now: Duration) {
+        if value.is_some() {
+            self.empty_ranges.note_put(key);
+        }
         let versionstamp = position.versionstamp();
         let value = value.map(|value| [&versionstamp, value]).unwrap_or_default();
         self.recent.push([ROW_PREFIX, key], value, position.version, now);
@@ -200,27 +202,34 @@ impl VersionedRows {
     }
 }
 
-/// `first` is how a key compares with those that follow it.
+/// `changed` ascends, and `stored` has the scan's direction.
 fn merge<'a>(
-    recent: impl Iterator<Item = &'a Write>,
-    stored: impl Iterator<Item = Result<Row, Error>>,
-    first: Ordering,
-) -> impl Iterator<Item = Result<Row, Error>> {
-    let (mut recent, mut stored) = (recent.peekable(), stored.peekable());
-    core::iter::from_fn(move || {
-        loop {
-            let key_of = |write: &'a Write| &write.key()[ROW_PREFIX.len()..];
-            let is_next = |write: &&'a Write| {
-                stored.peek().is_none_or(|row| {
-                    row.as_ref().is_ok_and(|row| row.key[..].cmp(key_of(write)) != first)
-                })
-            };
-            let Some(write) = recent.next_if(is_next) else { return stored.next() };
-            stored.next_if(|row| row.as_ref().is_ok_and(|row| row.key == key_of(write)));
-            if let Some(row) = row_of(write) {
-                return Some(row);
-            }
+    mut changed: impl DoubleEndedIterator<Item = ChangedKey<'a>>,
+    stored: Entries<'a>,
+    is_reverse: bool,
+    at: Version,
+) -> impl Iterator<Item = Result<Scanned<Row>, Error>> {
+    let changed = from_fn(move || if is_reverse { changed.next_back() } else { changed.next() });
+    let (mut changed, mut stored) = (changed.peekable(), stored.peekable());
+    let precedes = if is_reverse { Ordering::Greater } else { Ordering::Less };
+    let stored_row = |(key, value): (Bytes, Bytes)| decode(key.slice(ROW_PREFIX.len()..), value);
+    from_fn(move || {
+        let is_next = |next: &ChangedKey<'_>| {
+            stored.peek().is_none_or(|entry| {
+                entry.as_ref().is_ok_and(|(key, _)| key[..].cmp(next.key) != precedes)
+            })
+        };
+        let Some(next) = changed.next_if(is_next) else {
+            let row = stored.next()?.and_then(stored_row);
+            return Some(row.map(|row| Scanned::Key(row.key.clone(), Some(row))));
+        };
+        let older = stored.next_if(|entry| entry.as_ref().is_ok_and(|(key, _)| key == next.key));
+        if next.deleted_since.is_some_and(|since| since <= EmptyRanges::horizon(at)) {
+            return Some(Ok(Scanned::Deleted(1)));
         }
+        let row = next.write.map_or_else(|| older.map(|entry| entry.and_then(stored_row)), row_of);
+        let key = Bytes::copy_from_slice(&next.key[ROW_PREFIX.len()..]);
+        Some(row.transpose().map(|row| Scanned::Key(key, row)))
     })
 }
 
