@@ -198,7 +198,16 @@ impl SessionHandle {
     /// Whether every connected node serves subscriptions by prefix.
     #[doc(hidden)]
     pub async fn serves_prefixes(&self) -> Result<bool, Error> {
-        self.with(|session, _| session.serves_prefixes()).await
+        self.with(|session, _| session.all_speak(common::wire::PREFIX_PROTOCOL)).await
+    }
+
+    /// Fails unless every connected node has the protocol that a feature needs.
+    #[doc(hidden)]
+    pub async fn require_protocol(&self, protocol: u16, feature: &str) -> Result<(), Error> {
+        if self.with(move |session, _| session.all_speak(protocol)).await? {
+            return Ok(());
+        }
+        Err(Error::new(Code::Unsupported, format!("{feature} needs an upgrade of all nodes")))
     }
 
     /// Tells this cluster's log from those of others: the commit time of the catalog's first record, which a

@@ -141,8 +141,17 @@ impl Transaction {
         self
     }
 
-    /// Conflicts if a transaction with [`Transaction::write_end`] of this stream commits after the read
-    /// version. Once the cluster has run a Kafka gateway, every other append conflicts too.
+    /// The records so far for a stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn record_count_of(&self, stream: StreamId) -> u64 {
+        let Sections { lowest, others } = &self.sections;
+        let lowest = lowest.as_ref().filter(|(id, _)| *id == stream).map(|(_, records)| records);
+        lowest.or(others.get(&stream)).map_or(0, |records| records.count.into())
+    }
+
+    /// Conflicts if the stream gets a record, or a [`Transaction::write_end`], after the read version. Nodes
+    /// up to 0.3.0 notice records only once the cluster has run a Kafka gateway.
     pub fn read_end(&mut self, stream: StreamId) -> &mut Self {
         self.read_point(&end_key(stream)).read_point(&transaction::append_key(stream))
     }

@@ -30,7 +30,7 @@ pub(crate) mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, KAFKA_STATE};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork};
 use common::internal::{NewStream, skips_ids};
 use common::message::{CommitOutcome, EpochPlan, Pulled};
 use common::record::decode_records;
@@ -74,8 +74,8 @@ pub(crate) struct CatalogView {
 
 /// Streams that one transaction may create.
 const DEFINITIONS_MAX: usize = 4096;
-/// Catalog records per transaction: each deleted stream may have four companions.
-pub(crate) const RECORDS_MAX: usize = 5 * DELETIONS_MAX;
+/// Catalog records per transaction: each deleted stream may have five companions.
+pub(crate) const RECORDS_MAX: usize = 6 * DELETIONS_MAX;
 
 impl CatalogView {
     pub(crate) fn new(plan: &EpochPlan) -> Self {
@@ -201,8 +201,8 @@ impl Proxy {
         {
             return self.refuse_at_gate(cx, transaction, refusal);
         }
-        if self.catalog.get().find(KAFKA_STATE).is_some() {
-            crate::ends::declare(&mut transaction.request);
+        if !cx.knobs.plants.is_active_in_log(common::LogBug::AppendsUndeclared) {
+            crate::ends::declare(&mut self.key_arena, &mut transaction.request);
         }
         if let Some(order) = transaction.request.lane {
             self.leave_gate(transaction.client, order);

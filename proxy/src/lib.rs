@@ -164,6 +164,8 @@ pub struct Proxy {
     stats: CommitStats,
     catalog: CatalogView,
     deletions: ToldDeletions,
+    /// For the write ranges that it extends.
+    key_arena: bytes::BytesMut,
     /// For each node, the send time of the latest probe to which it has responded.
     probed_at: BTreeMap<NodeId, Time>,
     /// Set while this node reaches fewer replicas than `min_replicas`.
@@ -207,6 +209,7 @@ impl Proxy {
             stats: CommitStats::default(),
             catalog: CatalogView::new(plan),
             deletions: ToldDeletions::default(),
+            key_arena: bytes::BytesMut::new(),
             probed_at: BTreeMap::new(),
             replica_shortage: None,
         }

@@ -272,7 +272,11 @@ impl Cluster {
 
     /// Whether every connected node serves subscriptions by prefix.
     pub(super) fn serves_prefixes(&self) -> bool {
-        self.links.values().all(|link| link.protocol >= PREFIX_PROTOCOL)
+        self.all_speak(PREFIX_PROTOCOL)
+    }
+
+    pub(super) fn all_speak(&self, protocol: u16) -> bool {
+        self.links.values().all(|link| link.protocol >= protocol)
     }
 
     /// The connected log servers, and how many of them are sure to hold every stream together.

@@ -65,6 +65,14 @@ impl VersionAges {
         self.samples[..count].last().map_or(Version::ZERO, |sample| sample.version)
     }
 
+    /// The least age of a committed version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn age_of(&self, version: Version) -> Duration {
+        let next = self.samples.get(self.samples.partition_point(|of| of.version < version));
+        Duration::from_nanos(next.map_or(0, |sample| sample.age_ns))
+    }
+
     /// The bytes to store.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

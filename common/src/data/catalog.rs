@@ -56,8 +56,10 @@ const DELETED_HEADER: &str = "millrace.deleted";
 const COMPRESSION_HEADER: &str = "millrace.compression";
 const SNAPSHOT_PREFIX: &str = "__snapshot/";
 const EXPIRY_PREFIX: &str = "__expiry/";
+const TTL_PREFIX: &str = "__ttl/";
 /// Each is followed by the id of the stream with which the companion is deleted.
-const COMPANION_PREFIXES: [&str; 4] = [SNAPSHOT_PREFIX, "__import/", "__priority/", EXPIRY_PREFIX];
+const COMPANION_PREFIXES: [&str; 5] =
+    [SNAPSHOT_PREFIX, "__import/", "__priority/", EXPIRY_PREFIX, TTL_PREFIX];
 const KIND_HEADER: &str = "millrace.kind";
 const SYSTEM_STREAMS: [(&str, StreamId); 4] = [
     ("(idempotency ids)", StreamId::IDS),
@@ -266,7 +268,14 @@ pub fn expiry_name(table: StreamId) -> String {
     format!("{EXPIRY_PREFIX}{}", table.0)
 }
 
-fn companion_names(stream: StreamId) -> [String; 4] {
+/// The name of the empty stream that marks `table` as having rows with a TTL, and is deleted with it.
+#[doc(hidden)]
+#[must_use]
+pub fn ttl_name(table: StreamId) -> String {
+    format!("{TTL_PREFIX}{}", table.0)
+}
+
+fn companion_names(stream: StreamId) -> [String; 5] {
     COMPANION_PREFIXES.map(|prefix| format!("{prefix}{}", stream.0))
 }
 

@@ -12,6 +12,10 @@ pub const TABLE_SERVERS: usize = 2;
 /// Nodes serve only tables whose keys are shorter than this, and take no longer bound of a range.
 pub const BOUND_BYTES_MAX: usize = 60_000;
 
+/// The header of a put that has its row's time to live, in decimal milliseconds.
+#[doc(hidden)]
+pub const TTL_HEADER: &str = "millrace.ttl_ms";
+
 const KEYED: u8 = b's';
 /// Of a [`conflict_key`], before the record's key.
 #[doc(hidden)]

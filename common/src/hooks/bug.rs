@@ -180,6 +180,8 @@ bugs! {
     LookupStale "C01" "A node serves catalog lookups from a replica that lags." ["I30"],
     ChangesUntracked "C02" "A log server reports no changes from before it began to track them." ["I26"],
     TrimPagesUnfinished "C03" "A source sends blocks before the last page of its trims." ["I13" "halted"],
+    AppendsUndeclared "A02" "A proxy declares no write of a stream's end." ["I31"],
+    TtlNotReplaced "A03" "A row keeps its TTL after a put without one." ["I32"],
     BatchDependent "B03" "A client batches a transaction with one that writes what it read."
         ["O1" "workload"],
 }

@@ -34,8 +34,8 @@ impl Session {
         (watch.unknown_through <= after).then(|| watch.changed.keys().copied().collect())
     }
 
-    pub(crate) fn serves_prefixes(&self) -> bool {
-        self.cluster.serves_prefixes()
+    pub(crate) fn all_speak(&self, protocol: u16) -> bool {
+        self.cluster.all_speak(protocol)
     }
 
     /// Returns `false` if no log server is connected.

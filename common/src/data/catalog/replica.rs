@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::streams::{Map, Stream, Streams};
 use super::{
-    COMPANION_PREFIXES, Catalog, EXPIRY_PREFIX, Entry, Fork, Kind, SNAPSHOT_PREFIX,
+    COMPANION_PREFIXES, Catalog, EXPIRY_PREFIX, Entry, Fork, Kind, SNAPSHOT_PREFIX, TTL_PREFIX,
     companion_names, last_cursor, owner_of, reused_offsets,
 };
 use crate::message::catalog::{CatalogExcerpt, ExcerptFork, ExcerptStream, ReadCatalog, Selector};
@@ -186,7 +186,7 @@ impl Selector {
 
     /// The companions of all streams, as [`Catalog::orphans`] needs them.
     #[must_use]
-    pub fn all_companions() -> [Self; 4] {
+    pub fn all_companions() -> [Self; 5] {
         COMPANION_PREFIXES.map(|prefix| Self::Prefix(prefix.to_owned()))
     }
 
@@ -200,6 +200,12 @@ impl Selector {
     #[must_use]
     pub fn all_expiries() -> Self {
         Self::Prefix(EXPIRY_PREFIX.to_owned())
+    }
+
+    /// The tables that have rows with a TTL.
+    #[must_use]
+    pub fn all_ttls() -> Self {
+        Self::Prefix(TTL_PREFIX.to_owned())
     }
 
     /// For [`Catalog::snapshot_stream`].
