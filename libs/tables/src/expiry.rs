@@ -1,4 +1,4 @@
-//! Deletes expired rows. One node runs this; a second one at the same time only wastes work.
+//! Deletes the rows that have their table's age. One node runs this; a second one only wastes work.
 //!
 //! Each delete conflicts with a new write of its row, and with a change of the table's setting.
 
@@ -11,17 +11,19 @@ use common::ages::VersionAges;
 use common::catalog::{Catalog, expiry_name};
 use common::internal::Selector;
 use common::message::{Row, RowQuery};
-use common::{Knobs, StreamId};
+use common::{Knobs, StreamId, Version};
 use millrace_client::{Code, Database, Error, Result, Table};
 
-/// A table is scanned so many times within the age at which its rows expire.
+/// A table is scanned when its oldest row is due, after a pause of so many times the last scan's duration.
+const PAUSE_FACTOR: u32 = 50;
+/// The pause is at most this part of the age at which the rows expire.
 const SCANS_PER_AGE: u32 = 4;
 const PAGE_ROWS_MAX: u64 = 4096;
 /// Of one table in one pass, so that a large table does not delay the others.
 const PASS_PAGES_MAX: u32 = 16;
 /// A page that conflicts more often is left to the next scan.
 const ATTEMPTS_MAX: u32 = 8;
-const RETRY_DELAY: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct Expirer {
@@ -32,9 +34,16 @@ pub struct Expirer {
     has_more: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Progress {
+    /// The version of the setting's last record, and what that says.
+    set_at: Version,
+    age: Option<Duration>,
     began: Duration,
+    /// The time spent on the current or last scan.
+    took: Duration,
+    /// No row that the scan has left, or that was written since, has a lower version.
+    oldest: Version,
     /// `None` once the scan has ended.
     rest: Option<RowQuery>,
 }
@@ -64,29 +73,30 @@ impl Expirer {
         let mut failed = Vec::new();
         self.scans.retain(|setting, _| tables.contains_key(setting));
         self.retry_at.retain(|_, at| *at > db.clock().now());
-        for (setting, (id, name)) in tables {
-            if self.retry_at.contains_key(&setting) {
-                continue;
-            }
-            let scanned = async {
-                let (table, now) = (db.existing_table(&name).await?, db.clock().now());
-                let Some(age) = db.row_expiry(&table).await? else { return Ok(()) };
-                let start = || Progress { began: now, rest: Some(all_rows(db.knobs())) };
-                let progress = self.scans.entry(setting).or_insert_with(start);
-                if progress.rest.is_none() && now >= progress.began + age / SCANS_PER_AGE {
-                    *progress = start();
+        let settings = Vec::from_iter(tables.keys().copied());
+        for some in settings.chunks(db.knobs().pull_streams_max as usize) {
+            for state in db.session().describe_at(some.to_vec(), Version::ZERO).await? {
+                let (setting, (id, name)) = (state.stream, &tables[&state.stream]);
+                let progress = self.scans.entry(setting).or_default();
+                let is_due =
+                    progress.set_at < state.last_version || progress.is_due(ages, db.clock().now());
+                if !is_due || self.retry_at.contains_key(&setting) {
+                    continue;
                 }
-                if table.stream().id() == id {
-                    Scan { db, table, setting, ages }.run(&mut progress.rest).await?;
-                    self.has_more |= progress.rest.is_some();
+                let scanned = async {
+                    let table = db.existing_table(name).await?;
+                    if table.stream().id() == *id {
+                        Scan { db, table, setting, ages }.run(progress, state.last_version).await?;
+                        self.has_more |= progress.rest.is_some();
+                    }
+                    Ok(())
+                };
+                if let Err(error) = scanned.await {
+                    self.retry_at.insert(setting, db.clock().now() + RETRY_DELAY);
+                    failed.push((name.clone(), error));
                 }
-                Ok(())
-            };
-            if let Err(error) = scanned.await {
-                self.retry_at.insert(setting, db.clock().now() + RETRY_DELAY);
-                failed.push((name, error));
+                db.forget_table(*id);
             }
-            db.forget_table(id);
         }
         Ok(failed)
     }
@@ -97,20 +107,36 @@ impl Expirer {
     }
 }
 
+impl Progress {
+    fn is_due(&self, ages: &VersionAges, now: Duration) -> bool {
+        let Some(age) = self.age else { return false };
+        let pause = (self.took * PAUSE_FACTOR).min(age / SCANS_PER_AGE);
+        self.rest.is_some() || (self.oldest <= ages.older_than(age) && now >= self.began + pause)
+    }
+}
+
 impl Scan<'_> {
-    async fn run(&self, rest: &mut Option<RowQuery>) -> Result<()> {
+    async fn run(&self, progress: &mut Progress, set_at: Version) -> Result<()> {
+        let began = self.db.clock().now();
+        if progress.rest.is_none() || progress.set_at < set_at {
+            let age = self.db.row_expiry(&self.table).await?;
+            let rest = age.map(|_| all_rows(self.db.knobs()));
+            let oldest = self.db.latest_version().await?.plus(1);
+            *progress = Progress { set_at, age, began, took: Duration::ZERO, oldest, rest };
+        }
         for _ in 0..PASS_PAGES_MAX {
-            let Some(query) = rest else { break };
-            match self.delete_in_page(query).await? {
+            let Some(query) = &mut progress.rest else { break };
+            match self.delete_in_page(query, &mut progress.oldest).await? {
                 Some(last) => query.continue_after(&last),
-                None => *rest = None,
+                None => progress.rest = None,
             }
         }
+        progress.took += self.db.clock().now() - began;
         Ok(())
     }
 
-    /// Returns the page's last row, if the scan continues.
-    async fn delete_in_page(&self, query: &RowQuery) -> Result<Option<Row>> {
+    /// Returns the page's last row, if the scan continues. Lowers `oldest` to the rows that stay.
+    async fn delete_in_page(&self, query: &RowQuery, oldest: &mut Version) -> Result<Option<Row>> {
         let (Self { db, table, .. }, mut last) = (self, None);
         for _ in 0..ATTEMPTS_MAX {
             let read = db.run(async |tx| {
@@ -122,24 +148,30 @@ impl Scan<'_> {
             let Some(age) = db.row_expiry(table).await? else { return Ok(None) };
             let (expired_through, id) = (self.ages.older_than(age), table.stream().id());
             let mut transaction = Transaction::new();
-            for row in page.rows.into_iter().filter(|row| row.position.version <= expired_through) {
-                transaction.read_point(&conflict_key(id, &row.key)).delete(id, row.key);
+            for row in page.rows {
+                if row.position.version <= expired_through {
+                    transaction.read_point(&conflict_key(id, &row.key)).delete(id, row.key);
+                } else {
+                    *oldest = row.position.version.min(*oldest);
+                }
             }
             if transaction.is_empty() {
-                break;
+                return Ok(last);
             }
             transaction.read_version(version).read_point(&conflict_key(self.setting, b""));
             match db.session().commit(transaction).await {
-                Ok(_) => break,
+                Ok(_) => return Ok(last),
                 Err(error) if matches!(error.code(), Code::Conflict | Code::TooOld) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+        *oldest = Version::ZERO;
         Ok(last)
     }
 }
 
-fn all_rows(knobs: &Knobs) -> RowQuery {
+/// A page of it fits one transaction of deletes.
+pub(crate) fn all_rows(knobs: &Knobs) -> RowQuery {
     let mut query = RowQuery::range(Bytes::new(), None);
     query.rows_max = PAGE_ROWS_MAX.min(knobs.transaction_ranges_max / 4).max(1);
     query.bytes_max = knobs.transaction_bytes_max / 16;

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+mod deadlines;
 mod engine;
 mod expiry;
 mod follower;
@@ -17,7 +18,9 @@ mod recent;
 mod rows;
 mod server;
 mod table;
+mod ttl;
 
 pub use engine::{Engine, Entries, Store, Write};
 pub use expiry::Expirer;
 pub use server::{Settings, TableServer};
+pub use ttl::TtlExpirer;

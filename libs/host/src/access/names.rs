@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use client::handle::SessionHandle;
 use common::StreamId;
-use common::catalog::{Catalog, Kind, expiry_name, import_name, priority_name, snapshot_name};
+use common::catalog::{
+    Catalog, Kind, expiry_name, import_name, priority_name, snapshot_name, ttl_name,
+};
 use common::internal::{LOOKUP_STREAMS_MAX, Selector};
 use tokio::sync::mpsc;
 
@@ -32,6 +34,7 @@ pub(super) enum Companion {
     Import(StreamId),
     Priority(StreamId),
     Expiry(StreamId),
+    Ttl(StreamId),
 }
 
 /// The thread that reads the catalog, one lookup at a time.
@@ -78,7 +81,8 @@ impl Names {
                 Companion::Snapshot(owner)
                 | Companion::Import(owner)
                 | Companion::Priority(owner)
-                | Companion::Expiry(owner),
+                | Companion::Expiry(owner)
+                | Companion::Ttl(owner),
             ) = Companion::of(name)
                 && !streams.contains_key(&owner)
             {
@@ -96,6 +100,8 @@ impl Companion {
             Some(Self::Snapshot(owner))
         } else if name == expiry_name(owner) {
             Some(Self::Expiry(owner))
+        } else if name == ttl_name(owner) {
+            Some(Self::Ttl(owner))
         } else if name == priority_name(owner) {
             Some(Self::Priority(owner))
         } else {

@@ -326,10 +326,10 @@ impl<'a> Judge<'a> {
             Some(Companion::Snapshot(of) | Companion::Expiry(of)) => {
                 self.stream_within(Admin, of, depth + 1)
             }
-            Some(Companion::Import(of)) if only_looks => self
+            Some(Companion::Import(of) | Companion::Ttl(of)) if only_looks => self
                 .stream_within(Write, of, depth + 1)
                 .or_else(|_| self.stream_within(operation, of, depth + 1)),
-            Some(Companion::Import(of) | Companion::Priority(of)) => {
+            Some(Companion::Import(of) | Companion::Priority(of) | Companion::Ttl(of)) => {
                 self.stream_within(Write, of, depth + 1)
             }
             None => require(self.grants.allows(operation, name), || {

@@ -3,7 +3,7 @@
 //! A lost or older file only understates ages, so data is kept longer.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use anyhow::Result;
@@ -14,11 +14,12 @@ use crate::small_file::{self, Stored};
 
 const FILE: &str = "ages";
 
-/// Measured ages, and the file that holds them.
+/// Measured ages, and the file that holds them. Clones share the ages.
 #[derive(Clone, Debug)]
 pub(super) struct AgesFile {
     directory: PathBuf,
-    ages: Arc<VersionAges>,
+    /// With the highest version that this process has observed.
+    measured: Arc<Mutex<(Arc<VersionAges>, Version)>>,
     opened: Instant,
     has_warned: bool,
 }
@@ -42,17 +43,23 @@ impl AgesFile {
         };
         Ok(Self {
             directory: directory.to_owned(),
-            ages: Arc::new(ages),
+            measured: Arc::new(Mutex::new((Arc::new(ages), Version::ZERO))),
             opened: Instant::now(),
             has_warned: false,
         })
     }
 
     /// Records a read version that has just arrived.
-    pub(super) fn observe(&mut self, committed: Version) {
-        Arc::make_mut(&mut self.ages).observe(Time::ZERO.plus(self.opened.elapsed()), committed);
+    pub(super) fn observe(&self, committed: Version) {
+        let (ages, highest) = &mut *self.lock();
+        // Responses to concurrent requests arrive in any order.
+        *highest = committed.max(*highest);
+        Arc::make_mut(ages).observe(Time::ZERO.plus(self.opened.elapsed()), *highest);
+    }
+
+    pub(super) fn save(&mut self) {
         // Retention must go on when the disk is full.
-        let saved = small_file::replace(&self.directory, FILE, &self.ages.encode());
+        let saved = small_file::replace(&self.directory, FILE, &self.ages().encode());
         if let (Err(error), false) = (&saved, self.has_warned) {
             tracing::warn!(code = "ages_not_saved", "{error:#}");
         }
@@ -60,6 +67,10 @@ impl AgesFile {
     }
 
     pub(super) fn ages(&self) -> Arc<VersionAges> {
-        Arc::clone(&self.ages)
+        Arc::clone(&self.lock().0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Arc<VersionAges>, Version)> {
+        self.measured.lock().expect("nothing panics with the lock")
     }
 }

@@ -44,7 +44,7 @@ use super::forwarded::{Forwarded, Queues};
 use super::groups::Groups;
 use super::purge::Purge;
 use super::service::{Service, ServiceEvent};
-use super::{ledger_reads, tables};
+use super::{ledger_reads, row_expiry, tables};
 use crate::access::Access;
 use crate::clock::elapsed_ms;
 use crate::own_client::OwnClient;
@@ -190,7 +190,11 @@ impl Passes {
                         compactor.temporary_directory = Some(self.temporary_directory.clone());
                         let groups = Rc::clone(&groups);
                         spawn_local(tables::compact(connected.clone(), groups, duty, compactor));
-                        spawn_local(tables::expire(connected.clone(), self.duty.subscribe()));
+                        spawn_local(row_expiry::run(
+                            self.node,
+                            connected.clone(),
+                            self.ages.clone(),
+                        ));
                         let lookups = self.lookups.take().expect("it connects once");
                         spawn_local(ledger_reads::serve(connected.clone(), lookups));
                         client = Some(connected);
@@ -219,6 +223,7 @@ impl Passes {
         let (view, (committed, summary)) =
             looked.inspect_err(|_: &anyhow::Error| self.served_since = Instant::now())?;
         self.ages.observe(committed);
+        self.ages.save();
         let enforces = view.proxies.first().is_some_and(|proxy| proxy.node == self.node);
         self.duty.send_replace(enforces.then(|| self.ages.ages()));
         let Summary { held_count, cursor_count, highest_floor, overdue, consumers } = summary;

@@ -37,6 +37,7 @@ mod rejoin;
 mod released;
 mod reload;
 mod report;
+mod row_expiry;
 mod service;
 mod services;
 mod shell;

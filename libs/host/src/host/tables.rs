@@ -1,4 +1,4 @@
-//! Compacts tables and expires their rows on the node that enforces retention. None of these delays another.
+//! Compacts tables on the node that enforces retention. A large one does not delay the others.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,7 +12,6 @@ use common::ages::VersionAges;
 use common::internal::Selector;
 use common::{Offset, StreamId};
 use futures_util::FutureExt;
-use millrace_client::{Database, Limits};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 
@@ -25,8 +24,6 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 const LARGE_BYTES: u64 = 16 << 20;
 /// These take minutes, and have a queue of their own: a small table can be large after a burst of writes.
 const HUGE_BYTES: u64 = 256 << 20;
-/// Memory for the table that is being scanned for expired rows.
-const EXPIRY_TABLE_BYTES_MAX: usize = 64 << 20;
 /// Beyond the log's reserve. It is more than served tables need.
 const TEMPORARY_FREE_BYTES_MIN: u64 = 1 << 30;
 
@@ -76,19 +73,6 @@ pub(super) async fn compact(
         let failed = compactor.pass_deferring(client.handle(), &ages, offset, defer).await;
         for (table, error) in failed.unwrap_or_default() {
             tracing::warn!(code = "compaction_failed", stream = %table, "{error}");
-        }
-    }
-}
-
-/// Runs after each retention pass, which brings new ages.
-pub(super) async fn expire(client: Client, mut duty: watch::Receiver<Duty>) {
-    let (mut expirer, mut limits) = (tables::Expirer::default(), Limits::default());
-    limits.table_bytes_max = EXPIRY_TABLE_BYTES_MAX;
-    let Ok(db) = Database::on_client(client, limits).await else { return };
-    while expirer.take_has_more() || duty.changed().await.is_ok() {
-        let Some(ages) = duty.borrow().clone() else { continue };
-        for (table, error) in expirer.pass(&db, &ages).await.unwrap_or_default() {
-            tracing::warn!(code = "expiry_failed", table, "{error}");
         }
     }
 }

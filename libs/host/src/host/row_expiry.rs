@@ -1,0 +1,71 @@
+//! Expires rows on the node of the first proxy. Every node measures ages for that, since any may be next.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use client::Client;
+use common::NodeId;
+use common::ages::VersionAges;
+use millrace_client::{Database, Limits};
+use tables::{Expirer, TtlExpirer};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::ages::AgesFile;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Memory for the table that is being scanned, and for the deadlines of rows with a TTL.
+const TABLE_BYTES_MAX: usize = 64 << 20;
+const DEADLINE_BYTES_MAX: usize = 64 << 20;
+
+pub(super) async fn run(node: NodeId, client: Client, file: AgesFile) {
+    let mut limits = Limits::default();
+    limits.table_bytes_max = TABLE_BYTES_MAX;
+    let Ok(db) = Database::on_client(client.clone(), limits).await else { return };
+    let ages = RefCell::new(VersionAges::default());
+    let (sender, mut has_duty) = watch::channel(false);
+    let measure = async {
+        loop {
+            if let (Ok(view), Ok(version)) = (client.cluster().await, client.read_version().await) {
+                file.observe(version);
+                ages.replace(VersionAges::clone(&file.ages()));
+                sender.send_replace(view.proxies.first().is_some_and(|proxy| proxy.node == node));
+            }
+            sleep(INTERVAL).await;
+        }
+    };
+    let expire = async {
+        let report = &|table: &str, error: client::Error| report(table, &error.into());
+        let by_ttl = TtlExpirer {
+            db: &db,
+            ages: &ages,
+            interval: INTERVAL,
+            bytes_max: DEADLINE_BYTES_MAX,
+            report,
+        };
+        while has_duty.wait_for(|has| *has).await.is_ok() {
+            tokio::select! {
+                () = by_ttl.run() => {}
+                () = expire_by_age(&db, &file, sender.subscribe()) => {}
+                _ = has_duty.wait_for(|has| !has) => {}
+            }
+        }
+    };
+    tokio::join!(measure, expire);
+}
+
+async fn expire_by_age(db: &Database, file: &AgesFile, mut measured: watch::Receiver<bool>) {
+    let mut expirer = Expirer::default();
+    while expirer.take_has_more() || measured.changed().await.is_ok() {
+        match expirer.pass(db, &file.ages()).await {
+            Ok(failed) => failed.iter().for_each(|(table, error)| report(table, error)),
+            // The retention pass reports an unavailable cluster.
+            Err(error) if error.is_retryable() => {}
+            Err(error) => report("*", &error),
+        }
+    }
+}
+
+fn report(table: &str, error: &millrace_client::Error) {
+    tracing::warn!(target: "millrace_host::host::tables", code = "expiry_failed", table, "{error}");
+}
