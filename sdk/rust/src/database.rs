@@ -17,7 +17,7 @@ use futures_util::future::{BoxFuture, Either, select};
 
 use crate::consume::Subscriptions;
 use crate::gateway::RowSource;
-use crate::retry::{NewIds, Queues, Requests};
+use crate::retry::{Combiner, NewIds, Queues, Requests};
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
 
@@ -67,6 +67,7 @@ pub(crate) struct Shared {
     pub(crate) tables: Mutex<BTreeMap<StreamId, Table>>,
     pub(crate) read_versions: ReadVersions,
     pub(crate) queues: Queues,
+    pub(crate) adds: Combiner<i64, Result<i64>>,
     pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) requests: Requests,
@@ -92,6 +93,7 @@ impl Database {
             tables: Mutex::default(),
             read_versions: ReadVersions::default(),
             queues: Queues::default(),
+            adds: Combiner::default(),
             new_ids: Mutex::default(),
             subscriptions: Subscriptions::default(),
             requests: Requests::default(),

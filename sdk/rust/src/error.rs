@@ -45,6 +45,8 @@ pub enum Conflict {
     },
     /// A named lock.
     Lock(Bytes),
+    /// The [next offset](crate::Transaction::next_offset) of the stream of this name.
+    NextOffset(Arc<str>),
 }
 
 impl Error {
@@ -138,6 +140,7 @@ impl fmt::Display for Conflict {
                     end.as_deref().map(quoted).unwrap_or_default()
                 )
             }
+            Self::NextOffset(stream) => write!(f, "the next offset of {stream}"),
             Self::Lock(name) => write!(f, "lock {}", quoted(name)),
         }
     }

@@ -11,6 +11,8 @@ use common::message::{ReadRows, Rows};
 use futures_util::future::BoxFuture;
 
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
+pub use crate::retry::{Combiner, DirectAttempt, RemoteAttempt};
+pub use crate::table::add_each;
 pub use crate::transaction::ReadRange;
 use crate::{Clock, Code, Database, Error, Result, Stream, StreamId, Table, lock};
 

@@ -48,8 +48,8 @@ pub use common::{
 #[cfg(feature = "connect")]
 pub use connect::Config;
 pub use consume::{
-    Batch, Checkpointer, Feed, Pull, PullOptions, Service, Start, SubscribeOptions, Subscription,
-    Update,
+    Batch, Checkpointer, Feed, Page, Pull, PullOptions, ReadOptions, Service, Start,
+    SubscribeOptions, Subscription, Update,
 };
 #[doc(hidden)]
 pub use database::Clock;

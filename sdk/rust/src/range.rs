@@ -5,6 +5,7 @@ use core::ops::Bound;
 use bytes::Bytes;
 use common::message::RowQuery;
 use common::table::stream_of_conflict_key;
+use common::transaction::append_key;
 use common::{KeyRange, RangeEnd, StreamId};
 
 use crate::{Code, Error, Result};
@@ -89,7 +90,18 @@ impl ConflictRange {
         Self { begin, end: None }
     }
 
-    /// `None` for a lock.
+    /// The key that every append to a stream writes.
+    pub(crate) fn end_of(stream: StreamId) -> Self {
+        Self::point(append_key(stream).into())
+    }
+
+    /// The inverse of [`Self::end_of`].
+    pub(crate) fn ended_stream(&self) -> Option<StreamId> {
+        let stream = StreamId(u64::from_be_bytes(*self.begin.last_chunk()?));
+        (self.begin == append_key(stream)).then_some(stream)
+    }
+
+    /// `None` for a lock, or the end of a stream.
     pub(crate) fn table(&self) -> Option<StreamId> {
         stream_of_conflict_key(&self.begin)
     }

@@ -35,6 +35,22 @@ pub enum Retention {
     Age(Duration),
     /// Once newer records take so many bytes.
     Bytes(u64),
+    /// Once either limit is reached.
+    AgeOrBytes(Duration, u64),
+}
+
+impl Retention {
+    /// The limits of age and size, in milliseconds and bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn limits(self) -> (Option<u64>, Option<u64>) {
+        match self {
+            Self::UntilConsumed | Self::Forever => (None, None),
+            Self::Age(age) => (Some(age.as_millis() as u64), None),
+            Self::Bytes(bytes) => (None, Some(bytes)),
+            Self::AgeOrBytes(age, bytes) => (Some(age.as_millis() as u64), Some(bytes)),
+        }
+    }
 }
 
 impl Stream {
@@ -143,15 +159,32 @@ impl Database {
     pub async fn retain(&self, stream: &Stream, retention: Retention) -> Result<()> {
         let id = stream.id_in(self)?;
         // In a policy, zero means no bound.
+        let ms = |age: Duration| age.as_millis().max(1).try_into().unwrap_or(u64::MAX);
         let policy = match retention {
             Retention::UntilConsumed => Policy::default(),
             Retention::Forever => Policy::UNLIMITED,
-            Retention::Age(age) => {
-                Policy { age_ms: age.as_millis().max(1).try_into().unwrap_or(u64::MAX), bytes: 0 }
-            }
+            Retention::Age(age) => Policy { age_ms: ms(age), bytes: 0 },
+            Retention::AgeOrBytes(age, bytes) => Policy { age_ms: ms(age), bytes: bytes.max(1) },
             Retention::Bytes(bytes) => Policy { age_ms: 0, bytes: bytes.max(1) },
         };
         self.retrying(|| self.0.session.set_policy(id, policy)).await
+    }
+
+    /// The setting of [`Database::retain`]. For a table, it is that of [`Database::expire_rows`].
+    pub async fn retention(&self, stream: &Stream) -> Result<Retention> {
+        let id = stream.id_in(self)?;
+        self.retrying(|| self.0.session.check_not_deleted(vec![id])).await?;
+        if stream.is_table() {
+            return Ok(self.row_expiry_of(id).await?.map_or(Retention::Forever, Retention::Age));
+        }
+        let Policy { age_ms, bytes } = self.retrying(|| self.0.session.retention(id)).await?.policy;
+        Ok(match (age_ms, bytes) {
+            (0, 0) => Retention::UntilConsumed,
+            (0, u64::MAX) => Retention::Forever,
+            (0, _) => Retention::Bytes(bytes),
+            (_, 0 | u64::MAX) => Retention::Age(Duration::from_millis(age_ms)),
+            _ => Retention::AgeOrBytes(Duration::from_millis(age_ms), bytes),
+        })
     }
 
     /// Deletes the records before an offset, except those that share its version. Fails with

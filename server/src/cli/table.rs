@@ -8,7 +8,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use cli_support::{escape, units};
 use common::catalog::{Catalog, Kind};
-use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table};
+use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table, Transaction};
 use serde_json::{Value, json};
 
 use super::connect::{ConnectArgs, block_on};
@@ -45,6 +45,20 @@ pub(crate) enum TableVerb {
         /// The value.
         #[arg(allow_negative_numbers = true)]
         value: OsString,
+        /// Deletes the row after this long, such as 30s, unless it is written again.
+        #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
+        ttl: Option<u64>,
+    },
+    /// Adds to a counter, and prints the sum. A missing row counts as 0.
+    #[command(after_help = "Example:\n  millrace table add views home 1 --dir ./data")]
+    Add {
+        #[command(flatten)]
+        target: Target,
+        /// The key.
+        key: OsString,
+        /// A signed 64-bit integer.
+        #[arg(allow_negative_numbers = true)]
+        amount: i64,
     },
     /// Shows or sets how long after its last write a row is deleted.
     #[command(after_help = "Example:\n  millrace table expire requests --after 24h --dir ./data")]
@@ -57,6 +71,11 @@ pub(crate) enum TableVerb {
         /// The key.
         key: OsString,
     },
+    /// Deletes the rows that `table scan` would print, in one transaction.
+    #[command(
+        after_help = "Example:\n  millrace table delete-range seats --prefix 12 --dir ./data"
+    )]
+    DeleteRange(ScanArgs),
 }
 
 #[derive(Args, Debug)]
@@ -93,7 +112,7 @@ pub(crate) struct ScanArgs {
     /// Maximum number of rows.
     #[arg(long, value_name = "ROWS")]
     limit: Option<usize>,
-    /// Prints the highest key first.
+    /// Starts with the highest key.
     #[arg(long)]
     reverse: bool,
 }
@@ -118,12 +137,23 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
             TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
             TableVerb::Expire(args) => expire(args, output).await?,
             TableVerb::Scan(args) => scan(args, output).await?,
-            TableVerb::Put { target, key, value } => {
-                write(target, key.as_bytes(), Some(value.as_bytes()), output).await?
+            TableVerb::Put { target, key, value, ttl } => {
+                let (key, value) = (key.as_bytes(), value.as_bytes());
+                let put = |tx: &Transaction, table: &Table| match ttl {
+                    Some(ms) => tx.put_with_ttl(table, key, value, Duration::from_millis(*ms)),
+                    None => tx.put(table, key, value),
+                };
+                write(target, &put, output).await?
+            }
+            TableVerb::Add { target, key, amount } => {
+                let (db, table) = target.open(Limits::default()).await?;
+                let sum = db.add(&table, key.as_bytes(), *amount).await?;
+                output.print(&json!({"sum": sum}), || sum.to_string())?
             }
             TableVerb::Delete { target, key } => {
-                write(target, key.as_bytes(), None, output).await?
+                write(target, &|tx, table| tx.delete(table, key.as_bytes()), output).await?
             }
+            TableVerb::DeleteRange(args) => delete_range(args, output).await?,
         }
         Ok(Exit::Done)
     })
@@ -162,12 +192,24 @@ async fn scan(args: &ScanArgs, output: Output) -> Result<()> {
     Ok(())
 }
 
-async fn write(target: &Target, key: &[u8], value: Option<&[u8]>, output: Output) -> Result<()> {
+async fn delete_range(args: &ScanArgs, output: Output) -> Result<()> {
+    if args.prefix.is_none() && args.from.is_none() && args.to.is_none() {
+        return Err(
+            Failure::usage("give --prefix, --from or --to; --prefix '' deletes every row").into()
+        );
+    }
+    let (db, table) = args.source.open().await?;
+    let count = db.run(async |tx| tx.delete_range(&table, args.range()).await).await?;
+    output.print(&json!({"deleted": count}), || format!("rows deleted: {count}"))
+}
+
+async fn write(
+    target: &Target,
+    change: &dyn Fn(&Transaction, &Table) -> millrace_client::Result<()>,
+    output: Output,
+) -> Result<()> {
     let (db, table) = target.open(Limits::default()).await?;
-    let committed = db.run_with(RunOptions::new(), async |tx| match value {
-        Some(value) => tx.put(&table, key, value),
-        None => tx.delete(&table, key),
-    });
+    let committed = db.run_with(RunOptions::new(), async |tx| change(&tx, &table));
     let version = committed.await?.version;
     output.print(&json!({"version": version.0}), || format!("committed at {version}"))
 }

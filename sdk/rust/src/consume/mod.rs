@@ -8,6 +8,7 @@ mod delivery;
 mod feed;
 mod follower;
 mod oldest;
+mod page;
 mod positions;
 mod prefix;
 mod pull;
@@ -19,6 +20,7 @@ pub(crate) mod topics;
 
 pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
+pub use page::{Page, ReadOptions};
 pub use pull::{Pull, PullOptions};
 pub use service::Service;
 pub use subscribe::SubscribeOptions;

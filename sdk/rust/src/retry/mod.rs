@@ -6,10 +6,13 @@
 //!
 //! The rare steps are boxed, because every call would otherwise allocate and copy room for them.
 
+mod combiner;
+mod direct;
 mod new_ids;
 mod priority;
 mod queue;
 mod refresh;
+mod remote;
 mod requests;
 
 use core::pin::pin;
@@ -17,12 +20,15 @@ use core::time::Duration;
 
 use common::{Backoff, IdempotencyId, Refusal};
 
+pub use self::combiner::Combiner;
+pub use self::direct::DirectAttempt;
 pub(crate) use self::new_ids::NewIds;
 use self::priority::Priority;
 pub(crate) use self::queue::Queues;
 use self::queue::Turn;
 pub(crate) use self::refresh::reads_hold;
 use self::refresh::{Refreshed, refresh};
+pub use self::remote::RemoteAttempt;
 pub(crate) use self::requests::Requests;
 use crate::range::ConflictRange;
 use crate::transaction::{Buffer, Read};
@@ -83,6 +89,8 @@ pub struct Attempts {
     count: u32,
     /// The open attempt, and when it began.
     current: Option<(Transaction, Duration)>,
+    /// What the open attempt has taken in another process.
+    time_before: Duration,
     failure: Option<Failure>,
     backoff: Backoff,
     /// Set once the transaction has queued; it does so only once, so it waits for nobody while others wait.
@@ -193,15 +201,6 @@ impl Attempts {
         outcome
     }
 
-    /// Commits the open attempt, for a caller that has a retry loop of its own.
-    #[doc(hidden)]
-    pub async fn commit_once(mut self) -> Result<Committed> {
-        // It cannot wait for a turn.
-        self.turn = Some(None);
-        let committed = self.finish(Ok(())).await?;
-        committed.ok_or_else(|| self.failure.take().expect("a retry follows a failure").error)
-    }
-
     pub(crate) fn new(db: &Database, service: Option<Service>, options: RunOptions) -> Self {
         let timeout = options.timeout.unwrap_or(db.0.limits.timeout);
         Self {
@@ -212,6 +211,7 @@ impl Attempts {
             deadline: db.deadline(timeout),
             count: 0,
             current: None,
+            time_before: Duration::ZERO,
             failure: None,
             backoff: Backoff::default(),
             turn: None,
@@ -259,6 +259,10 @@ impl Attempts {
                 offsets: Vec::new(),
             });
         }
+        for table in buffer.tables_with_ttl.values() {
+            let enabled = Box::pin(table.enable_ttls(&self.db));
+            self.db.until(self.extended_deadline(), "the catalog", enabled).await??;
+        }
         let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
         // The queue may be pausing for this transaction.
         if self.turn.is_none()
@@ -276,7 +280,7 @@ impl Attempts {
             }
             .watch_repeat()
         });
-        let closure_took = self.db.0.clock.now().saturating_sub(began);
+        let closure_took = self.time_before + self.db.0.clock.now().saturating_sub(began);
         self.priority.give_way(&self.db, buffer, closure_took, self.patience()).await;
         let sent_at = self.db.0.clock.now();
         let error = match self.send_refreshing(buffer, request).await {
@@ -316,13 +320,13 @@ impl Attempts {
     ) -> Result<client::Committed, client::Error> {
         // A lock leaves no record.
         if buffer.reads.is_empty() || buffer.reads_locks() {
-            return self.send(request).await;
+            return send(&self.db, request, self.extended_deadline()).await;
         }
         let (db, extended) = (&self.db, self.extended_deadline());
         let (mut version, mut backoff) =
             (buffer.read_version.unwrap_or_default(), Backoff::default());
         loop {
-            let error = match self.send(request.clone()).await {
+            let error = match send(db, request.clone(), self.extended_deadline()).await {
                 Err(error) if error.is_retryable() && error.code() != Code::Conflict => error,
                 outcome => return outcome,
             };
@@ -343,13 +347,6 @@ impl Attempts {
             }
             request.read_version(version);
         }
-    }
-
-    async fn send(&self, request: client::Transaction) -> Result<client::Committed, client::Error> {
-        let deadline = self.extended_deadline();
-        let commit = pin!(self.db.0.session.commit(request));
-        let sent = self.db.until(deadline, "the commit's outcome", commit).await;
-        sent.map_err(|error| client::Error::Unknown(Refusal::new(Code::TimedOut, error.detail())))?
     }
 
     fn retry_after(&mut self, failure: Failure) -> Result<()> {
@@ -474,8 +471,19 @@ impl<T> Committed<T> {
         self.offsets.iter().find(|(id, _)| *id == stream.id)?.1
     }
 
-    fn with_value<U>(self, value: U) -> Committed<U> {
+    #[doc(hidden)]
+    pub fn with_value<U>(self, value: U) -> Committed<U> {
         let Self { version, attempts, is_repeat, index, offsets, .. } = self;
         Committed { value, version, attempts, is_repeat, index, offsets }
     }
+}
+
+async fn send(
+    db: &Database,
+    request: client::Transaction,
+    deadline: Duration,
+) -> Result<client::Committed, client::Error> {
+    let commit = pin!(db.0.session.commit(request));
+    let sent = db.until(deadline, "the commit's outcome", commit).await;
+    sent.map_err(|error| client::Error::Unknown(Refusal::new(Code::TimedOut, error.detail())))?
 }

@@ -22,18 +22,18 @@ const CONFLICTS_BEFORE_REQUEST: u32 = 5;
 const LOST_BEFORE_REQUEST: Duration = Duration::from_secs(1);
 const BACKOFF_MS_MAX: u64 = 10;
 /// How often a process reads the requests of a table while its transactions do not conflict, or pause.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// From this pause on, a request is worth two more commits: one to repeat it, and one to withdraw it.
-const LONG_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const LONG_PAUSE: Duration = Duration::from_millis(100);
 
 /// One transaction's conflicts so far.
 #[derive(Debug, Default)]
 pub(super) struct Priority {
-    request: Request,
-    conflict_count: u32,
-    lost: Duration,
+    pub(super) request: Request,
+    pub(super) conflict_count: u32,
+    pub(super) lost: Duration,
     /// Where it has asked for a long pause.
-    to_withdraw: BTreeSet<Scope>,
+    pub(super) to_withdraw: BTreeSet<Scope>,
     backoff: Backoff,
 }
 
@@ -69,14 +69,12 @@ impl Priority {
         if self.conflict_count == 0 {
             return;
         }
-        let is_starving =
-            self.conflict_count >= CONFLICTS_BEFORE_REQUEST || self.lost >= LOST_BEFORE_REQUEST;
+        let is_starving = self.is_starving();
         if !is_starving {
             db.back_off(&mut self.backoff, BACKOFF_MS_MAX).await;
         }
         let ranges = &self.request.ranges;
-        let tables = ranges.iter().filter_map(ConflictRange::table).map(Scope::Table);
-        let scopes = BTreeSet::from_iter(tables.chain([Scope::Cluster]));
+        let scopes = self.scopes();
         let overlaps = |other: &ConflictRange| {
             ranges.iter().any(|own| own.borrowed().overlaps(other.borrowed()))
         };
@@ -133,6 +131,15 @@ impl Priority {
         for scope in to_withdraw {
             Request { age, ..Request::default() }.send(db, scope).now_or_never();
         }
+    }
+
+    pub(super) fn is_starving(&self) -> bool {
+        self.conflict_count >= CONFLICTS_BEFORE_REQUEST || self.lost >= LOST_BEFORE_REQUEST
+    }
+
+    fn scopes(&self) -> BTreeSet<Scope> {
+        let tables = self.request.ranges.iter().filter_map(ConflictRange::table);
+        tables.map(Scope::Table).chain([Scope::Cluster]).collect()
     }
 
     /// Pauses for the requests through `version`, except perhaps those of its last `staleness`.

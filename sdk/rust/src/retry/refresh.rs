@@ -11,6 +11,7 @@ use common::KeyRange;
 use common::catalog::Catalog;
 use common::internal::Selector;
 use common::record::RecordRef;
+use common::wire::STREAM_END_PROTOCOL;
 
 use crate::range::ConflictRange;
 use crate::transaction::Buffer;
@@ -46,7 +47,7 @@ struct SnapshotRows {
     conflict: Option<usize>,
 }
 
-/// `buffer` has read only tables, and its reads hold at `after`.
+/// `buffer` has read no lock, and its reads hold at `after`.
 pub(super) async fn refresh(
     db: &Database,
     buffer: &Buffer,
@@ -57,7 +58,7 @@ pub(super) async fn refresh(
     check(db, buffer, (after, fresh), Version::MAX).await
 }
 
-/// Whether the reads of `buffer`, which has read only tables, are known to hold at a later version.
+/// Whether the reads of `buffer`, which has read no lock, are known to hold at a later version.
 pub(crate) async fn reads_hold(db: &Database, buffer: &Buffer, at: Version) -> Result<bool, Error> {
     let after = buffer.read_version.unwrap_or_default();
     // A later snapshot may have no trace of a row that existed at `at`.
@@ -71,13 +72,25 @@ async fn check(
     snapshot_max: Version,
 ) -> Result<Refreshed, Error> {
     let (session, tables) = (&db.0.session, buffer.read_tables());
-    let selectors = tables.iter().copied().map(Selector::Deleted).collect();
+    let ends = buffer.reads.keys().enumerate();
+    let ends =
+        Vec::from_iter(ends.filter_map(|(index, range)| Some((index, range.ended_stream()?))));
+    let streams = Vec::from_iter(ends.iter().map(|(_, id)| *id).chain(tables.iter().copied()));
+    let selectors = streams.iter().copied().map(Selector::Deleted).collect();
     let is_gone = |catalog: &Catalog| {
-        tables.iter().any(|id| catalog.is_deleted(*id))
+        streams.iter().any(|id| catalog.is_deleted(*id))
             || catalog.forks().any(|fork| fork.version > after)
     };
     if fresh < after || is_gone(&session.look_up(selectors).await?) {
         return Ok(Refreshed::Impossible);
+    }
+    for some in ends.chunks(db.0.knobs.pull_streams_max as usize) {
+        // A recovery may have brought an older proxy.
+        session.require_protocol(STREAM_END_PROTOCOL, "reading a stream's next offset").await?;
+        let states = session.describe_at(some.iter().map(|(_, id)| *id).collect(), fresh).await?;
+        if let Some(changed) = states.iter().position(|state| state.last_version > after) {
+            return Ok(Refreshed::Conflict(some[changed].0));
+        }
     }
     for table in tables {
         match TableReads::new(buffer, table).first_changed(db, after, fresh, snapshot_max).await {

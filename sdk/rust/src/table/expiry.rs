@@ -4,13 +4,15 @@
 //! value = u8 format (1) | u64 milliseconds, little-endian; 0 for never
 //! ```
 
+use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
 
 use client::{Error, Transaction, conflict_key};
-use common::catalog::expiry_name;
+use common::catalog::{expiry_name, ttl_name};
 use common::internal::Selector;
+use common::wire::ROW_TTL_PROTOCOL;
 
-use crate::{Code, Database, Result, Table};
+use crate::{Code, Database, Result, StreamId, Table};
 
 const FORMAT: u8 = 1;
 
@@ -32,7 +34,11 @@ impl Database {
 
     /// The setting of [`Database::expire_rows`].
     pub async fn row_expiry(&self, table: &Table) -> Result<Option<Duration>> {
-        let (id, session) = (table.stream.id_in(self)?, &self.0.session);
+        self.row_expiry_of(table.stream.id_in(self)?).await
+    }
+
+    pub(crate) async fn row_expiry_of(&self, id: StreamId) -> Result<Option<Duration>> {
+        let session = &self.0.session;
         let read = || async {
             let catalog = session.look_up(vec![Selector::Name(expiry_name(id))]).await?;
             let Some(stream) = catalog.find_internal(&expiry_name(id)) else { return Ok(None) };
@@ -45,6 +51,24 @@ impl Database {
             decode(last.map_or(&[], |(_, record)| record.value))
         };
         self.retrying(read).await
+    }
+}
+
+impl Table {
+    /// Has the cluster follow the table for rows with a TTL. It must precede the first one's commit.
+    pub(crate) async fn enable_ttls(&self, db: &Database) -> Result<()> {
+        let (id, session) = (self.stream.id, &db.0.session);
+        if !self.replica.has_ttls.load(Relaxed) {
+            let enable = || async {
+                session.check_not_deleted(vec![id]).await?;
+                session.require_protocol(ROW_TTL_PROTOCOL, "a row's TTL").await?;
+                session.ensure_internal(ttl_name(id)).await
+            };
+            // The transaction itself is not sent yet, so its outcome is known.
+            db.retrying(enable).await.map_err(|error| Error::new(error.code(), error.detail()))?;
+            self.replica.has_ttls.store(true, Relaxed);
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tables: keyed streams whose rows a client holds in memory, or reads from the cluster.
 
+mod counter;
 mod expiry;
 mod read_versions;
 mod reads;
@@ -11,6 +12,8 @@ use std::sync::Arc;
 
 use common::catalog::Kind;
 
+pub use self::counter::add_each;
+pub(crate) use self::counter::sum;
 pub(crate) use self::read_versions::{ReadVersionGuard, ReadVersions};
 pub(crate) use self::reads::IfTooOld;
 use self::replica::Replica;

@@ -120,7 +120,9 @@ impl Table {
     }
 
     async fn local_rows(&self, version: Version, query: &RowQuery) -> Result<Rows, Error> {
-        self.replica.read(version, |view: &View| view.rows(self.stream.id, query, version)).await?
+        self.replica
+            .read(version, |view: &mut View| view.rows_skipping(self.stream.id, query, version))
+            .await?
     }
 
     async fn remote_rows(

@@ -6,7 +6,7 @@
 //!
 //! One fetch runs at a time. Every waiting reader polls it, so a cancelled reader loses no progress.
 
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use client::handle::SessionHandle;
@@ -31,6 +31,8 @@ pub(crate) struct Replica {
     state: Mutex<State>,
     /// Reads that go to the cluster before the table's size is estimated again.
     pub(super) remote_reads_left: AtomicU32,
+    /// Whether the cluster is known to expire the table's rows by their TTLs.
+    pub(super) has_ttls: AtomicBool,
 }
 
 struct Source {
@@ -86,6 +88,7 @@ impl Replica {
             source: source.into(),
             state: Mutex::default(),
             remote_reads_left: 0.into(),
+            has_ttls: false.into(),
         })
     }
 
@@ -93,14 +96,14 @@ impl Replica {
     pub(super) async fn read<T>(
         self: &Arc<Self>,
         version: Version,
-        read: impl FnOnce(&View) -> T,
+        read: impl FnOnce(&mut View) -> T,
     ) -> Result<T, Error> {
         loop {
             let fetch = {
                 let state = &mut *lock(&self.state);
                 if state.view.through() >= version {
                     self.replay().note_replayed(state.records_behind.replace(0).unwrap_or(0));
-                    return Ok(read(&state.view));
+                    return Ok(read(&mut state.view));
                 }
                 self.fetch(state, version)
             };

@@ -2,14 +2,18 @@
 //!
 //! A lock's conflict key is `'l'` and its name; a row's is [`conflict_key`].
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use client::{conflict_key, conflict_key_end};
 use common::message::{Row, RowQuery};
+use common::table::TTL_HEADER;
 
 use super::ReadRange;
 use crate::range::ConflictRange;
-use crate::{Bytes, Code, Conflict, Error, Record, Result, Stream, StreamId, Version};
+use crate::{
+    Bytes, Code, Conflict, Error, Offset, Record, Result, Stream, StreamId, Table, Version,
+};
 
 const LOCK_PREFIX: &[u8] = b"l";
 
@@ -24,12 +28,13 @@ pub(crate) struct Buffer {
     pub(crate) read_version: Option<Version>,
     /// In the order in which they are declared, which is how a conflict report counts them.
     pub(crate) reads: BTreeMap<ConflictRange, Read>,
-    /// By conflict key: the row's key and new value. Locks have neither.
+    /// By conflict key: the row's key and new value. Locks and the ends of streams have neither.
     writes: BTreeMap<Vec<u8>, (Bytes, Option<Bytes>)>,
     /// The records so far.
     request: client::Transaction,
     /// Their keys and values.
     pub(super) bytes: usize,
+    pub(crate) tables_with_ttl: BTreeMap<StreamId, Table>,
 }
 
 #[derive(Clone)]
@@ -124,6 +129,38 @@ impl Buffer {
         };
         self.record(table, &record);
         self.writes.insert(conflict_key(table, &key), (key, value));
+    }
+
+    pub(super) fn put_with_ttl(&mut self, table: &Table, key: Bytes, value: Bytes, ttl: Duration) {
+        let id = table.stream.id;
+        let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let headers = vec![(TTL_HEADER.into(), ttl_ms.to_string().into())];
+        self.record(id, &Record { headers, ..Record::put(key.clone(), value.clone()) });
+        self.writes.insert(conflict_key(id, &key), (key, Some(value)));
+        self.tables_with_ttl.entry(id).or_insert_with(|| table.clone());
+    }
+
+    /// The stream's next offset, given the `stored` one.
+    pub(super) fn next_offset(
+        &mut self,
+        stream: &Stream,
+        stored: Offset,
+        isolation: Isolation,
+    ) -> Offset {
+        if isolation == Isolation::Serializable {
+            let name = Conflict::NextOffset(stream.name.clone());
+            self.reads.insert(ConflictRange::end_of(stream.id), Read { name, row_count: 0 });
+        }
+        stored.plus(self.request.record_count_of(stream.id))
+    }
+
+    /// Lets transactions take turns that read a stream's next offset and append to it.
+    pub(super) fn declare_appends(&mut self) {
+        for range in self.reads.keys() {
+            if range.ended_stream().is_some_and(|id| self.request.record_count_of(id) > 0) {
+                self.writes.insert(range.begin.clone(), Default::default());
+            }
+        }
     }
 
     pub(super) fn record(&mut self, stream: StreamId, record: &Record) {

@@ -1,11 +1,13 @@
 //! One attempt of a transaction, as the application's closure sees it.
 
 mod buffer;
+mod next_offset;
 mod read_range;
 mod version;
 
 use core::fmt;
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use common::catalog::Kind;
@@ -15,8 +17,8 @@ use futures_util::future::{BoxFuture, Shared, try_join_all};
 use self::buffer::Isolation;
 pub(crate) use self::buffer::{Buffer, Read};
 pub use self::read_range::ReadRange;
-use crate::range::owned;
-use crate::table::{IfTooOld, ReadVersionGuard};
+use crate::range::{ConflictRange, owned};
+use crate::table::{IfTooOld, ReadVersionGuard, sum};
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
 
 /// Of one `get_many`.
@@ -49,12 +51,10 @@ struct Open {
     /// Whether the closure could notice another read version.
     is_version_fixed: bool,
     has_advanced: bool,
-    /// Whether the read version may lack acknowledged commits.
-    is_unconfirmed: bool,
     /// Gets and scans so far.
     read_count: u64,
-    /// Calls of `delete_range` that have begun and not returned. One that was dropped stays.
-    deletion_count: i64,
+    /// Calls of `add` and `delete_range` that have begun and not returned. One that was dropped stays.
+    unfinished_writes: i64,
 }
 
 enum Scanned<T> {
@@ -112,6 +112,43 @@ impl Transaction {
         self.write(table, owned(key), Some(owned(value)))
     }
 
+    /// Sets the value of a key, and has the cluster delete the row `ttl` after the commit, unless it is
+    /// written again first. Consumers see an ordinary delete.
+    pub fn put_with_ttl(
+        &self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<()> {
+        let (key, value) = (owned(key), owned(value));
+        self.update(|open| {
+            table.stream.id_in(&self.attempt.db)?;
+            if ttl.is_zero() {
+                return Err(Error::new(Code::Malformed, "a row's TTL must be above 0"));
+            }
+            open.buffer.put_with_ttl(table, key, value, ttl);
+            Ok(())
+        })
+    }
+
+    /// Adds to a counter and returns the sum, as [`Database::add`] does. It reads the row, so it conflicts
+    /// with other writers.
+    pub async fn add(&self, table: &Table, key: impl AsRef<[u8]>, amount: i64) -> Result<i64> {
+        let key = owned(key);
+        let checked = Self { isolation: Isolation::Serializable, ..self.clone() };
+        self.count_unfinished_writes(1)?;
+        let read = checked.get(table, &key).await?;
+        self.count_unfinished_writes(-1)?;
+        self.update(|open| {
+            // Another thread may have written it since.
+            let value = open.buffer.written(&table.stream, &key).unwrap_or(read);
+            let sum = sum((table, &key), value.as_deref(), amount)?;
+            open.buffer.write(table.stream.id, key, Some(sum.to_string().into()));
+            Ok(sum)
+        })
+    }
+
     /// Deletes a key, if it exists.
     pub fn delete(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<()> {
         self.write(table, owned(key), None)
@@ -119,20 +156,14 @@ impl Transaction {
 
     /// Scans a range and deletes its rows, so consumers see each key. Returns their number.
     pub async fn delete_range(&self, table: &Table, range: Range) -> Result<usize> {
-        let count_open = |change| {
-            self.update(|open| {
-                open.deletion_count += change;
-                Ok(())
-            })
-        };
-        count_open(1)?;
+        self.count_unfinished_writes(1)?;
         let deleted = self.scan_then(table, &range, Isolation::Serializable, |buffer, rows| {
             let count = rows.len();
             rows.into_iter().for_each(|(key, _)| buffer.write(table.stream.id, key, None));
             count
         });
         let count = deleted.await?;
-        count_open(-1).map(|()| count)
+        self.count_unfinished_writes(-1).map(|()| count)
     }
 
     /// Appends an event to a stream.
@@ -143,19 +174,7 @@ impl Transaction {
     /// Appends a record with a key, an event time or headers.
     pub fn append_record(&self, stream: &Stream, record: &Record) -> Result<()> {
         self.update(|open| {
-            if stream.kind == Kind::Table {
-                return Err(Error::new(
-                    Code::WrongKind,
-                    format!("{:?} is a table: use put or delete", stream.name),
-                ));
-            }
-            // The encoding would read it back as no time.
-            if record.event_time_us == Some(i64::MIN) {
-                return Err(Error::new(
-                    Code::Malformed,
-                    format!("an event time must be above {}", i64::MIN),
-                ));
-            }
+            check_append(stream, record)?;
             open.buffer.record(stream.id_in(&self.attempt.db)?, record);
             Ok(())
         })
@@ -206,10 +225,11 @@ impl Transaction {
     /// Makes later calls on any clone fail, so that no write is dropped silently.
     pub(crate) fn end(&self) -> Result<Buffer> {
         let ended = Err(Error::new(Code::Malformed, "the transaction has ended"));
-        let open = core::mem::replace(&mut *lock(&self.attempt.state), ended)?;
-        if open.deletion_count > 0 {
-            return Err(Error::new(Code::Malformed, "a call of delete_range was cancelled"));
+        let mut open = core::mem::replace(&mut *lock(&self.attempt.state), ended)?;
+        if open.unfinished_writes > 0 {
+            return Err(Error::new(Code::Malformed, "a call of add or delete_range was cancelled"));
         }
+        open.buffer.declare_appends();
         Ok(open.buffer)
     }
 
@@ -220,6 +240,10 @@ impl Transaction {
             open.buffer.read(&table.stream, range, row_count);
             Ok(())
         })
+    }
+
+    pub(crate) fn read_ranges(&self, count_max: usize) -> Result<BTreeSet<ConflictRange>> {
+        self.update(|open| Ok(open.buffer.reads.keys().take(count_max).cloned().collect()))
     }
 
     /// No other call of the transaction comes between the scan and `then`.
@@ -276,6 +300,13 @@ impl Transaction {
         })
     }
 
+    fn count_unfinished_writes(&self, change: i64) -> Result<()> {
+        self.update(|open| {
+            open.unfinished_writes += change;
+            Ok(())
+        })
+    }
+
     /// An error ends the attempt.
     fn keep_error<T>(&self, result: Result<T>) -> Result<T> {
         result.or_else(|error| self.update(|_| Err(error)))
@@ -294,6 +325,21 @@ impl Transaction {
         }
         result.inspect_err(|error| *state = Err(error.clone()))
     }
+}
+
+pub(crate) fn check_append(stream: &Stream, record: &Record) -> Result<()> {
+    if stream.kind == Kind::Table {
+        let detail = format!("{:?} is a table: use put or delete", stream.name);
+        return Err(Error::new(Code::WrongKind, detail));
+    }
+    // The encoding would read it back as no time.
+    if record.event_time_us == Some(i64::MIN) {
+        return Err(Error::new(
+            Code::Malformed,
+            format!("an event time must be above {}", i64::MIN),
+        ));
+    }
+    Ok(())
 }
 
 impl fmt::Debug for Transaction {

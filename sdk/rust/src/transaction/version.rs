@@ -4,7 +4,6 @@
 //! version, provided that the closure cannot tell: all that it has read must be the same there.
 
 use core::pin::pin;
-use core::time::Duration;
 
 use common::message::{RowQuery, Rows};
 use futures_util::FutureExt;
@@ -12,12 +11,10 @@ use futures_util::FutureExt;
 use super::{Attempt, Isolation, Open, Transaction};
 use crate::retry::reads_hold;
 use crate::table::IfTooOld;
-use crate::{Code, Result, Table, Version, lock};
+use crate::{Code, Result, Table, Version};
 
 /// An attempt with more reads could spend its whole timeout on round trips.
 const MANY_READS: u64 = 500;
-/// Reads at an older commit would conflict too often.
-const LAST_COMMIT_AGE_MAX: Duration = Duration::from_millis(50);
 
 impl Transaction {
     /// The version that all reads see. It includes every commit acknowledged before the attempt began.
@@ -34,28 +31,11 @@ impl Transaction {
         })
     }
 
-    /// Reads at this connection's last commit, if that is recent, instead of asking for a read version.
-    /// Returns whether it does. The rows may then be out of date, so the caller must reveal nothing about
-    /// them unless the attempt commits a write.
-    #[doc(hidden)]
-    pub fn read_at_last_commit(&self) -> Result<bool> {
-        let db = &self.attempt.db.0;
-        let since = db.clock.now().saturating_sub(LAST_COMMIT_AGE_MAX);
-        let Some(version) = lock(&db.new_ids).committed_since(since) else { return Ok(false) };
-        self.update(|open| {
-            open.is_unconfirmed = true;
-            self.start_at(open, version);
-            Ok(true)
-        })
-    }
-
     /// The first rows at the read version, without own writes and without a conflict.
     #[doc(hidden)]
     pub async fn stored_rows(&self, table: &Table, query: &RowQuery) -> Result<Rows> {
         let version = self.read_at(self.version_for(table).await)?;
-        let is_unconfirmed = self.update(|open| Ok(open.is_unconfirmed))?;
-        let if_too_old = if is_unconfirmed { IfTooOld::Fail } else { IfTooOld::Load };
-        self.keep_error(self.rows_at(table, query, version, if_too_old).await)
+        self.keep_error(self.rows_at(table, query, version, IfTooOld::Load).await)
     }
 
     /// Whether the reads so far are known to have the same results at a later version.
@@ -113,7 +93,7 @@ impl Transaction {
         version.await
     }
 
-    async fn current_version(&self) -> Result<Version> {
+    pub(super) async fn current_version(&self) -> Result<Version> {
         if let Some(version) = self.update(|open| Ok(open.buffer.read_version))? {
             return Ok(version);
         }
