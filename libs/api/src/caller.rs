@@ -12,7 +12,7 @@ pub trait Caller: Send + Sync {
     /// Logs a denial, and explains it.
     fn deny(&self, permission: Permission<'_>) -> Refusal;
 
-    /// Counts the memory of a transaction's results, while the call can still be refused.
+    /// Counts the memory that the call holds from now on, while it can still be refused.
     fn reserve(&self, _bytes: usize) -> Result<()> {
         Ok(())
     }
@@ -22,7 +22,7 @@ pub trait Caller: Send + Sync {
         Ok(())
     }
 
-    /// Counts a stored outcome, which may have rows, against the write quota.
+    /// Counts what a call stores beside its request against the write quota.
     fn count_stored(&self, _bytes: usize) {}
 }
 

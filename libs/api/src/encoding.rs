@@ -61,6 +61,7 @@ macro_rules! methods {
 methods! {
     Append "append" append,
     Read "read" read,
+    ReadStream "read-stream" read_stream,
     Commit "commit" commit,
     Transact "transact" transact,
     AdvanceCursor "advance-cursor" advance_cursor,

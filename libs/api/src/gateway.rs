@@ -9,6 +9,7 @@ use common::Knobs;
 use common::internal::Selector;
 use millrace_client::{Code, Database, Error, Limits, Result, Stream, StreamId, Table, Version};
 
+use crate::counters::Adds;
 use crate::read_slots::ReadSlots;
 
 /// Memory for one table, and for all. Other tables are read from the nodes that serve them.
@@ -23,6 +24,7 @@ const NAMES_MAX: usize = 100_000;
 pub struct Gateway {
     pub(crate) db: Database,
     pub(crate) read_slots: ReadSlots,
+    pub(crate) adds: Adds,
     state: Mutex<State>,
 }
 
@@ -47,7 +49,12 @@ impl Gateway {
     }
 
     pub fn new(db: Database) -> Self {
-        Self { db, read_slots: ReadSlots::default(), state: Mutex::default() }
+        Self {
+            db,
+            read_slots: ReadSlots::default(),
+            adds: Adds::default(),
+            state: Mutex::default(),
+        }
     }
 
     /// Runs a call that uses cached names, and runs it again if one of them was out of date.

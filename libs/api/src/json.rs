@@ -65,6 +65,18 @@ impl Field for i64 {
     }
 }
 
+impl Field for Vec<i64> {
+    const EXPECTED: &str = "a list of 64-bit integers";
+
+    fn to_json(&self) -> Value {
+        self.iter().map(Field::to_json).collect()
+    }
+
+    fn from_json(json: Value) -> Option<Self> {
+        json.as_array()?.iter().cloned().map(Field::from_json).collect()
+    }
+}
+
 /// `null` is refused: a key that a script failed to find must not select the whole table.
 impl<T: Field> Field for Option<T> {
     const EXPECTED: &str = T::EXPECTED;

@@ -1,7 +1,7 @@
 //! The logic of `millrace serve --api`: a gateway on the Rust SDK that keeps no state for any caller.
 //!
 //! ```text
-//! bytes --encoding--> request --read, write, pull, streams--> millrace_client::Database
+//! bytes --encoding--> request --read, write, commit, pull, streams--> millrace_client::Database
 //! ```
 //!
 //! The crate has no I/O, clock or threads of its own, so it runs in the simulator. It is for the node only,
@@ -10,6 +10,11 @@
 #![doc(hidden)]
 
 mod caller;
+mod changes;
+mod commit;
+mod conditions;
+mod counters;
+mod direct;
 mod encoding;
 mod gateway;
 mod json;
@@ -17,6 +22,7 @@ mod outcome;
 mod pull;
 mod read;
 mod read_slots;
+mod records;
 mod schema;
 mod streams;
 #[rustfmt::skip]

@@ -14,11 +14,14 @@ use bytes::Bytes;
 use common::catalog::{API_OUTCOMES, expiry_name};
 use common::message::RowQuery;
 use millrace_client::gateway::ReadRange;
-use millrace_client::{Code, Error, Position, Result, Table, Transaction};
+use millrace_client::{
+    Code, Committed, Error, Position, Result, RunOptions, Table, Transaction, Version,
+};
 use prost::Message;
 
 use crate::read::read_checked;
 use crate::v1::WriteResponse;
+use crate::write::Decided;
 use crate::{Caller, Gateway};
 
 const FORMAT: u8 = 1;
@@ -26,13 +29,31 @@ const ID_BYTES_MAX: usize = 256;
 const DEFAULT_EXPIRY: Duration = Duration::from_hours(1);
 
 /// The row of one request's outcome.
+#[derive(Clone)]
 pub(crate) struct OutcomeRow {
-    table: Table,
-    key: Bytes,
+    pub(crate) table: Table,
+    pub(crate) key: Bytes,
     request_hash: [u8; 16],
 }
 
+pub(crate) enum Stored {
+    Outcome(Box<Committed<Decided>>),
+    NothingAt(Version),
+}
+
 impl Gateway {
+    /// At the latest version.
+    pub(crate) async fn stored_outcome(&self, row: &OutcomeRow) -> Result<Stored> {
+        let mut read =
+            self.db.run_with(RunOptions::new(), |tx| async move { row.read(&tx).await }).await?;
+        Ok(match read.value.take() {
+            Some((outcome, position)) => {
+                Stored::Outcome(read.with_value((outcome, Some(position))).into())
+            }
+            None => Stored::NothingAt(read.version),
+        })
+    }
+
     /// `None` without an id.
     pub(crate) async fn outcome_row(
         &self,
@@ -90,7 +111,11 @@ impl OutcomeRow {
     /// The row must be absent at the transaction's read version.
     pub(crate) fn write(&self, tx: &Transaction, outcome: &WriteResponse) -> Result<()> {
         tx.declare_read(&self.table, ReadRange::Key(self.key.clone()), 0)?;
-        tx.put(&self.table, &self.key, encode(outcome, self.request_hash))
+        tx.put(&self.table, &self.key, self.value(outcome))
+    }
+
+    pub(crate) fn value(&self, outcome: &WriteResponse) -> Vec<u8> {
+        encode(outcome, self.request_hash)
     }
 }
 

@@ -11,23 +11,25 @@ use std::sync::Arc;
 
 use common::catalog::Kind;
 use common::internal::{LOOKUP_STREAMS_MAX, Selector};
+use common::message::RowQuery;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::gateway::incomplete_topics;
 use millrace_client::{
-    Code, Database, Delivered, Error, Op, Result, Start, StreamId, SubscribeOptions, Subscription,
-    Version,
+    Code, Database, Delivered, Error, Record, Result, Start, StreamId, SubscribeOptions,
+    Subscription, Version,
 };
 use prost::Message;
 
-use crate::read::position_text;
+use crate::read::select;
+use crate::records::encode_record;
 use crate::streams::describe;
 use crate::v1::{self, PullRequest, PullResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
 /// A response ends with the record that exceeds this size.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// While a pull skips what it has delivered, clients must not take its node for dead.
+/// While a pull skips records, clients must not take its node for dead.
 const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
 /// How often a pull that follows looks for new partitions of its topics.
@@ -41,6 +43,8 @@ struct Pull {
     /// The end of the current version reports them.
     deleted: BTreeMap<StreamId, String>,
     prefix: Option<String>,
+    /// Records with other keys are left out.
+    keys: Option<RowQuery>,
     reported_topics: BTreeSet<String>,
     next_topic_check: Duration,
     /// Zero while the cluster has no stream.
@@ -72,6 +76,11 @@ impl Gateway {
     ) -> Result<BoxStream<'static, Result<PullResponse>>> {
         let consumer = Some(request.consumer.as_str()).filter(|name| !name.is_empty());
         authorize(&*caller, &request, consumer)?;
+        let keys = match (&request.key, &request.key_prefix) {
+            (None, None) => None,
+            (Some(_), Some(_)) => return Err(malformed("key cannot be combined with key_prefix")),
+            (key, prefix) => Some(select([key, prefix, &None, &None])?),
+        };
         let token = parse_token(&request.resume_token)?;
         let log_id = read_log_id(&self.db).await?;
         if token.is_some_and(|token| ![0, log_id].contains(&token.log_id)) {
@@ -147,6 +156,7 @@ impl Gateway {
             names,
             deleted: BTreeMap::new(),
             prefix: request.prefix,
+            keys,
             reported_topics: BTreeSet::new(),
             next_topic_check: self.db.clock().now() + TOPIC_CHECK_INTERVAL,
             log_id,
@@ -185,7 +195,7 @@ impl Pull {
         }
         let (mut added, began) = (Vec::new(), self.db.clock().now());
         while self.version < self.last {
-            let batch = self.subscription.next_batch().await?;
+            let mut batch = self.subscription.next_batch().await?;
             if batch.version > self.last {
                 self.version = self.last;
                 return self.respond(added).map(Some);
@@ -196,15 +206,43 @@ impl Pull {
             added.extend(self.add_streams(batch.created).await?);
             batch.deleted.into_iter().for_each(|stream| self.remove_stream(stream));
             if batch.version > self.version {
+                let whole_after = self.subscription.whole_after();
+                let ends_snapshot = self.version < whole_after && whole_after <= batch.version;
                 (self.version, self.commit_time_us) = (batch.version, batch.commit_time.0 as i64);
-                self.records = batch.records.into_iter();
-                return self.respond(added).map(Some);
+                let is_watermark = batch.records.is_empty();
+                batch.records.retain(|found| self.is_wanted(&found.record));
+                let has_news = is_watermark
+                    || ends_snapshot
+                    || self.version == self.last
+                    || !(batch.records.is_empty() && added.is_empty() && self.deleted.is_empty());
+                if has_news {
+                    self.hold(batch.records)?;
+                    return self.respond(added).map(Some);
+                }
             }
             if self.db.clock().now() > began + SKIP_SILENCE_MAX {
                 return self.respond(added).map(Some);
             }
         }
         Ok(None)
+    }
+
+    fn is_wanted(&self, record: &Record) -> bool {
+        self.keys.as_ref().is_none_or(|RowQuery { begin, end, .. }| {
+            (*begin <= record.key && end.as_ref().is_none_or(|end| record.key < end))
+                || client::row::is_truncate(record)
+        })
+    }
+
+    /// A version that takes several responses stays in memory until its consumer has read them.
+    fn hold(&mut self, records: Vec<Delivered>) -> Result<()> {
+        let bytes_of = |Delivered { record, .. }: &Delivered| {
+            record.encoded_bytes() + size_of_val(&record.headers[..])
+        };
+        let bytes = records.capacity() * size_of::<Delivered>()
+            + records.iter().map(bytes_of).sum::<usize>();
+        self.records = records.into_iter();
+        self.caller.reserve(if bytes > RESPONSE_BYTES_MAX { bytes } else { 0 })
     }
 
     /// They may be deleted by now.
@@ -278,6 +316,9 @@ impl Pull {
             records.push(record);
         }
         let (version, more) = (self.version.0, self.records.len() > 0);
+        if !more {
+            self.hold(Vec::new())?;
+        }
         let partial = self.version < self.subscription.whole_after();
         let (highest_id, count) =
             (self.names.keys().next_back().map_or(0, |id| id.0), self.names.len());
@@ -334,30 +375,5 @@ fn parse_token(token: &str) -> Result<Option<Token>> {
             starts_hash: hash.first().copied(),
         })),
         _ => Err(malformed("resume_token is not from a pull")),
-    }
-}
-
-fn encode_record(
-    stream: &str,
-    Delivered { offset, position, record, .. }: Delivered,
-) -> v1::Record {
-    let op = match record.op {
-        Op::Append => v1::Op::Append,
-        Op::Put => v1::Op::Put,
-        Op::Delete => v1::Op::Delete,
-    };
-    v1::Record {
-        stream: stream.to_owned(),
-        offset: offset.0,
-        position: position_text(position),
-        op: op.into(),
-        key: record.key,
-        value: record.value,
-        event_time_us: record.event_time_us,
-        headers: record
-            .headers
-            .into_iter()
-            .map(|(name, value)| v1::Header { name, value })
-            .collect(),
     }
 }

@@ -1,4 +1,4 @@
-//! Queries and conditions, and the ranges that a commit must check for them.
+//! Queries, and the ranges that a commit must check for them.
 
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,7 @@ use millrace_client::{
     Code, Error, Position, Range, Result, RunOptions, Table, Transaction, Version,
 };
 
-use crate::v1::{self, Condition, Query, QueryResult, ReadRequest, ReadResponse};
+use crate::v1::{self, Query, QueryResult, ReadRequest, ReadResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
 const DEFAULT_LIMIT: u32 = 1000;
@@ -96,13 +96,8 @@ impl Gateway {
             bytes += RESULT_BYTES + page.bytes();
             let ranges =
                 ranges.into_iter().map(|range| encode_range(&table, range, &page.rows)).collect();
-            let row = |row: Row| v1::Row {
-                key: row.key,
-                value: row.value,
-                position: position_text(row.position),
-            };
             results.push(QueryResult {
-                rows: page.rows.into_iter().map(row).collect(),
+                rows: page.rows.into_iter().map(encode_row).collect(),
                 more: page.has_more,
                 ranges,
             });
@@ -125,43 +120,6 @@ impl Gateway {
             Ok((is_kept.then_some(page), bytes))
         });
         reads.await
-    }
-
-    /// The indexes of the conditions that do not hold.
-    pub(crate) async fn failed_conditions(
-        &self,
-        tx: &Transaction,
-        conditions: &[Condition],
-    ) -> Result<Vec<u32>> {
-        let holding = self.read_slots.read_all(conditions, |one| self.holds(tx, one)).await?;
-        Ok((0..).zip(holding).filter_map(|(index, holds)| (!holds).then_some(index)).collect())
-    }
-
-    /// Also returns the bytes that it has fetched.
-    async fn holds(&self, tx: &Transaction, condition: &Condition) -> Result<(bool, usize)> {
-        let Condition { table, key, prefix, begin, end, equals, position, exists } = condition;
-        let selection = [key, prefix, begin, end];
-        if selection.iter().all(|field| field.is_none()) {
-            return Err(malformed("a condition needs key, prefix, begin or end"));
-        }
-        if position.as_ref().is_some_and(|text| !is_position(text)) {
-            return Err(malformed("position is not from a row or a write"));
-        }
-        let mut query = select(selection)?;
-        query.rows_max = 1;
-        let row = read_checked(tx, &self.table(table).await?, &query).await?.rows.pop();
-        let bytes = row.as_ref().map_or(0, Row::bytes);
-        let holds = match (key, equals, position, exists) {
-            (Some(_), Some(value), None, None) => Ok(row.is_some_and(|row| row.value == value)),
-            (Some(_), None, Some(position), None) => {
-                Ok(row.is_some_and(|row| position_text(row.position) == *position))
-            }
-            (_, None, None, Some(exists)) => Ok(row.is_some() == *exists),
-            _ => Err(malformed(
-                "a condition needs one of equals, position and exists; the first two need a key",
-            )),
-        };
-        Ok((holds?, bytes))
     }
 
     /// Whether ranges that were read at one version are known to have the same rows at a later one.
@@ -209,10 +167,6 @@ pub(crate) fn position_text(position: Position) -> String {
     format!("{:016x}{:04x}", position.version.0, position.index)
 }
 
-fn is_position(text: &str) -> bool {
-    text.len() == 20 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-}
-
 /// Reads, and makes the commit depend on the result.
 pub(crate) async fn read_checked(
     tx: &Transaction,
@@ -240,7 +194,7 @@ fn declare_page(
 }
 
 /// From a key, a prefix, a beginning and an end. With a prefix, the last two narrow it, to get the next page.
-fn select(fields: [&Option<Bytes>; 4]) -> Result<RowQuery> {
+pub(crate) fn select(fields: [&Option<Bytes>; 4]) -> Result<RowQuery> {
     match fields {
         [Some(key), None, None, None] => Ok(RowQuery::key(key)),
         [Some(_), ..] => Err(malformed("key cannot be combined with prefix, begin or end")),
@@ -255,6 +209,10 @@ fn select(fields: [&Option<Bytes>; 4]) -> Result<RowQuery> {
                 .query()
         }
     }
+}
+
+pub(crate) fn encode_row(row: Row) -> v1::Row {
+    v1::Row { key: row.key, value: row.value, position: position_text(row.position) }
 }
 
 fn encode_range(table: &Table, range: ReadRange, rows: &[Row]) -> v1::ReadRange {

@@ -80,7 +80,15 @@ impl Gateway {
         let cursors = cursors
             .into_iter()
             .map(|(consumer, of)| v1::Cursor { consumer, version: of.through.0 });
+        let retention = self.db.retention(&stream).await?;
+        let (age_ms, size_bytes) = retention.limits();
         Ok(v1::DescribeStreamResponse {
+            retention: Some(v1::Retention {
+                age_ms,
+                size_bytes,
+                forever: retention == Retention::Forever,
+                until_consumed: retention == Retention::UntilConsumed,
+            }),
             stream: Some(describe(&stream)),
             first_offset: offsets.start.0,
             next_offset: offsets.end.0,

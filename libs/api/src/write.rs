@@ -1,39 +1,32 @@
-//! Append, Transact and Commit.
+//! Append and Transact, and the response of any write.
 
-use core::mem::take;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use client::PullFrom;
 use futures_util::future::{Either, select};
-use millrace_client::{
-    Code, Committed, Offset, Op, Position, Record, Result, RunOptions, StreamId, Transaction,
-    Version,
-};
+use millrace_client::{Committed, Offset, Position, Result, RunOptions, StreamId, Transaction};
 
+use crate::changes::{Change, Changes};
+use crate::conditions::Condition;
 use crate::outcome::OutcomeRow;
 use crate::read::position_text;
-use crate::v1::{
-    AppendRequest, CommitRequest, Event, StreamOffset, TransactRequest, Write, WriteResponse,
-};
+use crate::v1::{AppendRequest, Query, StreamOffset, TransactRequest, WriteResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
 /// A repeat is answered without its offsets after this time, as when they are in an archive that is down.
 const OFFSETS_WAIT: Duration = Duration::from_secs(3);
 
 /// An outcome, with its position if an earlier call has stored it.
-type Decided = (WriteResponse, Option<Position>);
+pub(crate) type Decided = (WriteResponse, Option<Position>);
 
-/// The version at which a call's first attempt reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FirstRead {
-    Latest,
-    /// It needs no round trip. The resolvers prove the reads current, so only a commit counts (I29).
-    LastCommit,
+/// A request that is valid, and permitted for its caller.
+pub(crate) struct Transact<'a> {
+    pub(crate) conditions: Vec<Condition<'a>>,
+    pub(crate) reads: &'a [Query],
+    pub(crate) changes: Changes<'a>,
 }
-
-#[derive(Clone, Copy)]
-struct Changes<'a>(&'a [Write], &'a [Event]);
 
 impl Gateway {
     pub async fn append(
@@ -53,117 +46,59 @@ impl Gateway {
         caller: &dyn Caller,
         request: TransactRequest,
     ) -> Result<WriteResponse> {
-        let TransactRequest { request_id, conditions, reads, writes, appends } = &request;
-        let changes = Changes(writes, appends);
-        let read_tables =
-            || conditions.iter().map(|of| &of.table).chain(reads.iter().map(|of| &of.table));
-        // A condition reveals values too.
-        changes.check(caller, read_tables())?;
-        let first_read = changes.first_read(request_id, read_tables());
-        let decide = |tx: Transaction| async move {
-            let mut outcome = WriteResponse {
-                failed_conditions: self.failed_conditions(&tx, conditions).await?,
-                results: self.run_queries(&tx, reads).await?,
-                ..WriteResponse::default()
+        let checked = &Transact::new(caller, &request)?;
+        let changes = &checked.changes;
+        let decide = || async {
+            let row = self.outcome_row(caller, changes.id(&request.request_id), &request).await?;
+            let row = row.as_ref();
+            let decided = if let Some((table, key, amount)) = checked.only_add() {
+                Box::pin(self.add(table, key, amount, row)).await?
+            } else if let Some(committed) = self.commit_directly(checked, row).await? {
+                committed
+            } else {
+                Box::pin(self.decide_once(row, |tx| self.attempt(caller, tx, checked))).await?
             };
-            outcome.results.iter_mut().for_each(|result| result.ranges.clear());
-            if !reads.is_empty() {
-                caller.reserve(prost::Message::encoded_len(&outcome))?;
-            }
-            outcome.committed = outcome.failed_conditions.is_empty();
-            if outcome.committed {
-                self.apply(&tx, changes).await?;
-            }
-            Ok(outcome)
-        };
-        self.with_names(|| async {
-            let row = self.outcome_row(caller, changes.id(request_id), &request).await?;
-            let committed = self.decide_once(row.as_ref(), first_read, decide).await?;
-            if let (Some(_), (outcome, None)) = (row, &committed.value) {
+            if let (Some(_), (outcome, None)) = (row, &decided.value) {
                 caller.count_stored(prost::Message::encoded_len(outcome));
             }
-            Ok(self.respond(committed.value.clone(), &committed, changes).await)
-        })
-        .await
-    }
-
-    pub async fn commit(
-        &self,
-        caller: &dyn Caller,
-        request: CommitRequest,
-    ) -> Result<WriteResponse> {
-        let changes = Changes(&request.writes, &request.appends);
-        changes.check(caller, request.ranges.iter().map(|of| &of.table))?;
-        // Without the ranges, a commit that was meant to be checked would overwrite blindly.
-        if (request.read_version == 0) != request.ranges.is_empty() {
-            return Err(malformed("give both read_version and ranges, or neither"));
-        }
-        self.with_names(|| self.commit_checked(caller, &request, changes)).await
-    }
-
-    async fn commit_checked(
-        &self,
-        caller: &dyn Caller,
-        request: &CommitRequest,
-        changes: Changes<'_>,
-    ) -> Result<WriteResponse> {
-        let row = self.outcome_row(caller, changes.id(&request.request_id), request).await?;
-        let (row, mut read_version) = (row.as_ref(), Version(request.read_version));
-        if read_version > Version::ZERO {
-            self.check_version(read_version).await?;
-        }
-        if let Some(row) = row {
-            let stored = self
-                .db
-                .run_with(RunOptions::new(), |tx| async move { row.read(&tx).await })
-                .await?;
-            if let Some((outcome, position)) = stored.value.clone() {
-                return Ok(self.respond((outcome, Some(position)), &stored, changes).await);
-            }
-            // At its own version, a late commit would search all newer outcomes for its id.
-            let is_late =
-                read_version < stored.version.minus_saturating(self.db.knobs().life_versions);
-            if request.ranges.is_empty()
-                || stored.version < read_version
-                || (is_late
-                    && self.are_unchanged(&request.ranges, read_version, stored.version).await?)
-            {
-                read_version = stored.version;
-            }
-        }
-        let outcome = WriteResponse { committed: true, ..WriteResponse::default() };
-        let mut attempts = self.db.attempts(RunOptions::new());
-        let tx = attempts.begin().await?;
-        if read_version > Version::ZERO {
-            tx.read_at(Ok(read_version))?;
-        }
-        for range in &request.ranges {
-            self.declare(&tx, range).await?;
-        }
-        self.apply(&tx, changes).await?;
-        row.map_or(Ok(()), |row| row.write(&tx, &outcome))?;
-        let reason = match attempts.commit_once().await {
-            Ok(committed) => return Ok(self.respond((outcome, None), &committed, changes).await),
-            Err(error)
-                if error.is_retryable()
-                    && matches!(error.code(), Code::Conflict | Code::TooOld) =>
-            {
-                error.to_string()
-            }
-            Err(error) => return Err(error),
+            Ok(decided)
         };
-        // The conflict may be with a copy of this request.
-        let refuse =
-            |_| core::future::ready(Ok(WriteResponse { reason: reason.clone(), ..<_>::default() }));
-        let committed = self.decide_once(row, FirstRead::Latest, refuse).await?;
-        Ok(self.respond(committed.value.clone(), &committed, changes).await)
+        let mut decided = self.with_names(decide).await?;
+        // With the position of a shared transaction, a condition would overlook the later adds in it.
+        if checked.only_add().is_some() {
+            return Ok(take_outcome(&mut decided).0);
+        }
+        Ok(self.respond(decided, changes).await)
+    }
+
+    async fn attempt(
+        &self,
+        caller: &dyn Caller,
+        tx: Transaction,
+        Transact { conditions, reads, changes }: &Transact<'_>,
+    ) -> Result<WriteResponse> {
+        let mut outcome = WriteResponse {
+            failed_conditions: self.failed_conditions(&tx, conditions).await?,
+            results: self.run_queries(&tx, reads).await?,
+            ..WriteResponse::default()
+        };
+        outcome.results.iter_mut().for_each(|result| result.ranges.clear());
+        if !reads.is_empty() {
+            caller.reserve(prost::Message::encoded_len(&outcome))?;
+        }
+        if outcome.failed_conditions.is_empty() {
+            changes.apply(self, &tx, &mut outcome).await?;
+        } else {
+            // A pull after the version of the stored outcome could miss a change of these rows.
+            outcome.version = tx.read_version().await?.0;
+        }
+        Ok(outcome)
     }
 
     /// Runs a transaction and stores its outcome, unless the row has one.
-    async fn decide_once<F>(
+    pub(crate) async fn decide_once<F>(
         &self,
         row: Option<&OutcomeRow>,
-        first_read: FirstRead,
         decide: impl Fn(Transaction) -> F,
     ) -> Result<Committed<Decided>>
     where
@@ -180,53 +115,22 @@ impl Gateway {
             row.map_or(Ok(()), |row| row.write(&tx, &outcome))?;
             Ok((outcome, None))
         };
-        let mut attempts = self.db.attempts(RunOptions::new());
-        let mut tries_last_commit = first_read == FirstRead::LastCommit;
-        loop {
-            let tx = attempts.begin().await?;
-            let may_be_stale = take(&mut tries_last_commit) && tx.read_at_last_commit()?;
-            let result = body(tx).await;
-            let writes = |(outcome, earlier): &Decided| outcome.committed && earlier.is_none();
-            if may_be_stale && result.as_ref().is_ok_and(|decided| !writes(decided)) {
-                continue;
-            }
-            match attempts.finish(result).await {
-                Ok(Some(committed)) => return Ok(committed),
-                Err(error) if !may_be_stale || error.is_outcome_unknown() => return Err(error),
-                Ok(None) | Err(_) => {}
-            }
-        }
-    }
-
-    async fn apply(&self, tx: &Transaction, Changes(writes, appends): Changes<'_>) -> Result<()> {
-        for Write { table, key, value, .. } in writes {
-            let (table, key) = (self.table(table).await?, key.as_ref().expect("it was checked"));
-            match value {
-                Some(value) => tx.put(&table, key, value)?,
-                None => tx.delete(&table, key)?,
-            }
-        }
-        for event in appends {
-            tx.append_record(&self.stream(&event.stream).await?, &record_of(event))?;
-        }
-        Ok(())
+        self.db.run_with(RunOptions::new(), body).await
     }
 
     /// It cannot fail, because the outcome is decided.
-    async fn respond<T>(
+    pub(crate) async fn respond(
         &self,
-        (mut response, earlier): Decided,
-        committed: &Committed<T>,
-        changes: Changes<'_>,
+        mut committed: Committed<Decided>,
+        changes: &Changes<'_>,
     ) -> WriteResponse {
-        response.is_repeat = earlier.is_some();
-        response.version = earlier.map_or(committed.version, |position| position.version).0;
+        let (mut response, earlier) = take_outcome(&mut committed);
         let Some(position) = earlier.or(committed.position()).filter(|_| response.committed) else {
             return response;
         };
         response.position = position_text(position);
         let mut streams = Vec::new();
-        for name in changes.names() {
+        for name in &changes.names {
             let Ok(stream) = self.stream(name).await else { break };
             streams.push(stream);
         }
@@ -263,53 +167,30 @@ impl Gateway {
     }
 }
 
-impl<'a> Changes<'a> {
-    fn check(self, caller: &dyn Caller, mut read: impl Iterator<Item = &'a String>) -> Result<()> {
-        read.try_for_each(|table| caller.require(Permission::Read(table)))?;
-        self.names().into_iter().try_for_each(|name| caller.require(Permission::Write(name)))?;
-        if self.0.iter().any(|write| write.key.is_none() || write.value.is_some() == write.delete) {
-            return Err(malformed("a write needs key, and either value or delete"));
+impl<'a> Transact<'a> {
+    fn new(caller: &'a dyn Caller, request: &'a TransactRequest) -> Result<Self> {
+        let TransactRequest { conditions, reads, writes, appends, .. } = request;
+        let conditions =
+            conditions.iter().map(|one| Condition::new(caller, one)).collect::<Result<_>>()?;
+        reads.iter().try_for_each(|query| caller.require(Permission::Read(&query.table)))?;
+        Ok(Self { conditions, reads, changes: Changes::new(caller, writes, appends)? })
+    }
+
+    /// The table, key and amount of a request that has nothing else.
+    fn only_add(&self) -> Option<(&'a str, &'a Bytes, i64)> {
+        match (&self.changes.writes[..], self.changes.appends, &self.conditions[..], self.reads) {
+            (&[(table, Change::Add(key, amount))], [], [], []) => Some((table, key, amount)),
+            _ => None,
         }
-        if self
-            .1
-            .iter()
-            .any(|event| event.delete && (event.key.is_none() || !event.value.is_empty()))
-        {
-            return Err(malformed("an event with delete needs a key and no value"));
-        }
-        Ok(())
-    }
-
-    /// A commit notices the deletion of a table only if it writes to it (I27).
-    fn first_read(self, request_id: &str, read: impl Iterator<Item = &'a String>) -> FirstRead {
-        let (written, mut read) = (self.names(), read.peekable());
-        let reads = read.peek().is_some() || !self.id(request_id).is_empty();
-        let is_checked = reads && read.all(|table| written.contains(table));
-        if is_checked { FirstRead::LastCommit } else { FirstRead::Latest }
-    }
-
-    /// A request that changes nothing stores no outcome: its caller may have no permission to write.
-    const fn id(self, request_id: &str) -> &str {
-        if self.0.is_empty() && self.1.is_empty() { "" } else { request_id }
-    }
-
-    fn names(self) -> BTreeSet<&'a String> {
-        self.0.iter().map(|of| &of.table).chain(self.1.iter().map(|of| &of.stream)).collect()
     }
 }
 
-fn record_of(event: &Event) -> Record {
-    let op = match event.key {
-        None => Op::Append,
-        Some(_) if event.delete => Op::Delete,
-        Some(_) => Op::Put,
-    };
-    let headers = event.headers.iter().map(|of| (of.name.clone(), of.value.clone())).collect();
-    Record {
-        op,
-        key: event.key.clone().unwrap_or_default(),
-        value: event.value.clone(),
-        event_time_us: event.event_time_us,
-        headers,
+/// The response without its position and offsets.
+fn take_outcome(committed: &mut Committed<Decided>) -> Decided {
+    let (mut response, earlier) = core::mem::take(&mut committed.value);
+    response.is_repeat = earlier.is_some();
+    if response.version == 0 {
+        response.version = earlier.map_or(committed.version, |position| position.version).0;
     }
+    (response, earlier)
 }

@@ -1,4 +1,7 @@
-//! Writes `libs/api/src/generated` from the protobuf definition. It needs `protoc`; other builds do not.
+//! Writes `libs/api/src/generated` and `openapi.json` from the protobuf definition. It needs `protoc`; other
+//! builds do not.
+
+mod openapi;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,7 +16,7 @@ fn main() -> io::Result<()> {
     generate()?.into_iter().try_for_each(|(path, content)| fs::write(path, content))
 }
 
-fn generate() -> io::Result<[(PathBuf, Vec<u8>); 2]> {
+fn generate() -> io::Result<[(PathBuf, Vec<u8>); 3]> {
     let (root, scratch) = (Path::new(ROOT), tempfile::tempdir()?);
     let mut config = prost_build::Config::new();
     let mut files = config.load_fds(&[root.join("millrace/v1/millrace.proto")], &[root])?;
@@ -41,10 +44,17 @@ fn generate() -> io::Result<[(PathBuf, Vec<u8>); 2]> {
     }
     config.compile_fds(files.clone())?;
     let code = HEADER.to_owned() + &fs::read_to_string(scratch.path().join("millrace.v1.rs"))?;
+    let mut document = openapi::document(&files.file[0]);
+    // Otherwise the order depends on the features of `serde_json` in this build.
+    document.sort_all_objects();
     // It differs between releases of `protoc`.
     files.file[0].source_code_info = None;
     let target = root.join("../../libs/api/src/generated");
-    Ok([(target.join("v1.rs"), code.into()), (target.join("v1.binpb"), files.encode_to_vec())])
+    Ok([
+        (target.join("v1.rs"), code.into()),
+        (target.join("v1.binpb"), files.encode_to_vec()),
+        (root.join("openapi.json"), format!("{document:#}\n").into()),
+    ])
 }
 
 #[test]

@@ -36,6 +36,39 @@ pub struct ReadResponse {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadStreamRequest {
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub offset: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: ::core::option::Option<u32>,
+    #[prost(bool, tag = "4")]
+    pub reverse: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadStreamResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<Record>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    #[prost(uint64, tag = "3")]
+    #[serde(alias = "firstOffset")]
+    #[serde(with = "crate::json")]
+    pub first_offset: u64,
+    #[prost(uint64, tag = "4")]
+    #[serde(alias = "nextOffset")]
+    #[serde(with = "crate::json")]
+    pub next_offset: u64,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitRequest {
     #[prost(string, tag = "1")]
@@ -49,6 +82,9 @@ pub struct CommitRequest {
     pub ranges: ::prost::alloc::vec::Vec<ReadRange>,
     #[prost(message, repeated, tag = "4")]
     pub writes: ::prost::alloc::vec::Vec<Write>,
+    #[prost(string, tag = "5")]
+    #[serde(alias = "retryToken")]
+    pub retry_token: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "15")]
     pub appends: ::prost::alloc::vec::Vec<Event>,
 }
@@ -91,6 +127,15 @@ pub struct WriteResponse {
     pub results: ::prost::alloc::vec::Vec<QueryResult>,
     #[prost(string, tag = "8")]
     pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    #[serde(alias = "retryToken")]
+    pub retry_token: ::prost::alloc::string::String,
+    #[prost(int64, repeated, tag = "10")]
+    #[serde(with = "crate::json")]
+    pub sums: ::prost::alloc::vec::Vec<i64>,
+    #[prost(uint32, repeated, tag = "11")]
+    #[serde(alias = "deletedCounts")]
+    pub deleted_counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -203,6 +248,13 @@ pub struct Condition {
     #[prost(bool, optional, tag = "8")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exists: ::core::option::Option<bool>,
+    #[prost(string, tag = "9")]
+    pub stream: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "10")]
+    #[serde(alias = "nextOffset")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub next_offset: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -220,6 +272,30 @@ pub struct Write {
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bool, tag = "4")]
     pub delete: bool,
+    #[prost(int64, optional, tag = "5")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub add: ::core::option::Option<i64>,
+    #[prost(uint64, optional, tag = "6")]
+    #[serde(alias = "ttlMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub ttl_ms: ::core::option::Option<u64>,
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub prefix: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub begin: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub end: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, optional, tag = "10")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -298,6 +374,15 @@ pub struct PullRequest {
     #[prost(bool, tag = "10")]
     #[serde(alias = "continueAfterDeletions")]
     pub continue_after_deletions: bool,
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "12")]
+    #[serde(alias = "keyPrefix")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub key_prefix: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -457,6 +542,28 @@ pub struct DescribeStreamResponse {
     pub next_offset: u64,
     #[prost(message, repeated, tag = "4")]
     pub cursors: ::prost::alloc::vec::Vec<Cursor>,
+    #[prost(message, optional, tag = "5")]
+    pub retention: ::core::option::Option<Retention>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retention {
+    #[prost(uint64, optional, tag = "1")]
+    #[serde(alias = "ageMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub age_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    #[serde(alias = "sizeBytes")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub size_bytes: ::core::option::Option<u64>,
+    #[prost(bool, tag = "3")]
+    pub forever: bool,
+    #[prost(bool, tag = "4")]
+    #[serde(alias = "untilConsumed")]
+    pub until_consumed: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -1,0 +1,188 @@
+//! The writes and appends of a request.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use common::message::RowQuery;
+use millrace_client::{Code, Error, Result, Table, Transaction};
+
+use crate::read::{read_checked, select};
+use crate::records::record_of;
+use crate::v1::{Event, Write, WriteResponse};
+use crate::{Caller, Gateway, Permission, malformed};
+
+/// Of the range deletes of one request.
+const DELETED_ROWS_MAX: u32 = 100_000;
+/// Memory for the delete of one row, beside the copies of its key.
+const DELETE_BYTES: usize = 256;
+const KEY_COPIES: usize = 4;
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+
+/// Valid, and permitted for the caller.
+pub(crate) struct Changes<'a> {
+    caller: &'a dyn Caller,
+    /// With the name of each one's table.
+    pub(crate) writes: Vec<(&'a str, Change<'a>)>,
+    pub(crate) appends: &'a [Event],
+    /// Of all tables and streams.
+    pub(crate) names: BTreeSet<&'a str>,
+}
+
+pub(crate) enum Change<'a> {
+    Put { key: &'a Bytes, value: &'a Bytes, ttl: Option<Duration> },
+    Delete(&'a Bytes),
+    Add(&'a Bytes, i64),
+    DeleteRange(Box<RowQuery>),
+}
+
+/// What the range deletes of one attempt have taken so far.
+struct Deleted {
+    row_count: u32,
+    bytes: usize,
+}
+
+impl<'a> Changes<'a> {
+    pub(crate) fn new(
+        caller: &'a dyn Caller,
+        writes: &'a [Write],
+        appends: &'a [Event],
+    ) -> Result<Self> {
+        let tables = writes.iter().map(|write| &*write.table);
+        let names = BTreeSet::from_iter(tables.chain(appends.iter().map(|event| &*event.stream)));
+        names.iter().try_for_each(|name| caller.require(Permission::Write(name)))?;
+        let parse = |write: &'a Write| {
+            let change = Change::of(write)?;
+            // Their results reveal rows.
+            if matches!(change, Change::Add(..) | Change::DeleteRange(_)) {
+                caller.require(Permission::Read(&write.table))?;
+            }
+            Ok((&*write.table, change))
+        };
+        let writes = writes.iter().map(parse).collect::<Result<Vec<_>>>()?;
+        check_disjoint(&writes)?;
+        if appends
+            .iter()
+            .any(|event| event.delete && (event.key.is_none() || !event.value.is_empty()))
+        {
+            return Err(malformed("an event with delete needs a key and no value"));
+        }
+        Ok(Self { caller, writes, appends, names })
+    }
+
+    /// A request that changes nothing stores no outcome: its caller may have no permission to write.
+    pub(crate) fn id<'b>(&self, request_id: &'b str) -> &'b str {
+        if self.names.is_empty() { "" } else { request_id }
+    }
+
+    /// Adds the changes to a transaction, and their results to its outcome.
+    pub(crate) async fn apply(
+        &self,
+        gateway: &Gateway,
+        tx: &Transaction,
+        outcome: &mut WriteResponse,
+    ) -> Result<()> {
+        // A reservation replaces that for the results.
+        let mut deleted = Deleted { row_count: 0, bytes: prost::Message::encoded_len(outcome) };
+        for (table, change) in &self.writes {
+            if let Change::DeleteRange(query) = change {
+                let (table, before) = (gateway.table(table).await?, deleted.row_count);
+                Box::pin(self.delete_range(tx, &table, RowQuery::clone(query), &mut deleted))
+                    .await?;
+                outcome.deleted_counts.push(deleted.row_count - before);
+            }
+        }
+        for (table, change) in &self.writes {
+            let table = gateway.table(table).await?;
+            match *change {
+                Change::Put { key, value, ttl: None } => tx.put(&table, key, value)?,
+                Change::Put { key, value, ttl: Some(ttl) } => {
+                    tx.put_with_ttl(&table, key, value, ttl)?
+                }
+                Change::Delete(key) => tx.delete(&table, key)?,
+                Change::Add(key, amount) => {
+                    outcome.sums.push(Box::pin(tx.add(&table, key, amount)).await?)
+                }
+                Change::DeleteRange(_) => {}
+            }
+        }
+        for event in self.appends {
+            tx.append_record(&gateway.stream(&event.stream).await?, &record_of(event))?;
+        }
+        outcome.committed = true;
+        Ok(())
+    }
+
+    /// It holds one page of values at a time.
+    async fn delete_range(
+        &self,
+        tx: &Transaction,
+        table: &Table,
+        mut rest: RowQuery,
+        deleted: &mut Deleted,
+    ) -> Result<()> {
+        loop {
+            let page = read_checked(tx, table, &rest).await?;
+            deleted.row_count += page.rows.len() as u32;
+            if deleted.row_count > DELETED_ROWS_MAX {
+                let detail = format!(
+                    "a request can delete {DELETED_ROWS_MAX} rows by range: set a limit, and repeat it"
+                );
+                return Err(Error::new(Code::LimitExceeded, detail));
+            }
+            for row in &page.rows {
+                deleted.bytes += DELETE_BYTES + KEY_COPIES * row.key.len();
+                tx.delete(table, &row.key)?;
+            }
+            self.caller.reserve(deleted.bytes)?;
+            self.caller.count_stored(page.rows.iter().map(|row| row.key.len()).sum());
+            rest.rows_max -= page.rows.len() as u64;
+            match page.rows.last() {
+                Some(last) if page.has_more && rest.rows_max > 0 => rest.continue_after(last),
+                _ => return Ok(()),
+            }
+        }
+    }
+}
+
+impl<'a> Change<'a> {
+    fn of(write: &'a Write) -> Result<Self> {
+        let Write { key, value, delete, add, ttl_ms, prefix, begin, end, limit, table: _ } = write;
+        let is_range = prefix.is_some() || begin.is_some() || end.is_some();
+        if ttl_ms.is_some_and(|ms| ms == 0 || value.is_none()) {
+            return Err(malformed("ttl_ms needs a value, and must be at least 1"));
+        }
+        if limit.is_some_and(|rows| rows == 0 || !is_range) {
+            return Err(malformed("limit needs a prefix or range, and must be at least 1"));
+        }
+        match (key, is_range, value, add, delete) {
+            (Some(key), false, Some(value), None, false) => {
+                Ok(Self::Put { key, value, ttl: ttl_ms.map(Duration::from_millis) })
+            }
+            (Some(key), false, None, Some(amount), false) => Ok(Self::Add(key, *amount)),
+            (Some(key), false, None, None, true) => Ok(Self::Delete(key)),
+            (None, true, None, None, true) => {
+                let mut query = select([key, prefix, begin, end])?;
+                query.rows_max = limit.map_or(u64::MAX, u64::from);
+                query.bytes_max = PAGE_BYTES_MAX;
+                Ok(Self::DeleteRange(query.into()))
+            }
+            _ => Err(malformed(
+                "a write needs key with one of value, add and delete, or delete with a prefix or range",
+            )),
+        }
+    }
+}
+
+/// Each range delete sees the stored rows, so two of them would count and delete a row twice.
+fn check_disjoint(writes: &[(&str, Change<'_>)]) -> Result<()> {
+    let mut ranges = Vec::from_iter(writes.iter().filter_map(|(table, change)| match change {
+        Change::DeleteRange(query) => Some((table, &query.begin, query.end.as_ref())),
+        _ => None,
+    }));
+    ranges.sort_unstable();
+    let overlaps = ranges.array_windows().any(|[(table, _, end), (next_table, begin, _)]| {
+        table == next_table && end.is_none_or(|end| *begin < end)
+    });
+    if overlaps { Err(malformed("two deleted ranges overlap")) } else { Ok(()) }
+}
