@@ -85,15 +85,18 @@ impl Caller for Metered {
         self.0.deny(permission)
     }
 
+    fn admit_cursors(&self, consumer: &str) -> Result<(), Refusal> {
+        self.0.admit_cursors(consumer)
+    }
+
     fn count_stored(&self, bytes: usize) {
         self.0.count_stored(bytes);
     }
 
-    /// Replaces the charge of the previous attempt.
     fn reserve(&self, bytes: usize) -> Result<()> {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
         *charge = charge.0.charge(0);
-        charge.try_add(bytes)
+        if bytes == 0 { Ok(()) } else { charge.try_add(bytes) }
     }
 }
 
@@ -119,6 +122,7 @@ fn results_count_once_for_each_call_and_until_it_ends() {
         first.reserve(LIMITS[1]).unwrap();
     }
     assert_eq!(second.reserve(1).unwrap_err().code(), Code::Overloaded);
+    second.reserve(0).unwrap();
     budget.for_connection().check().unwrap();
     drop(first);
     second.reserve(1).unwrap();

@@ -1,11 +1,12 @@
 //! Admits one call, reads its request and runs it.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api::{Caller, Encoding, Method, Unrestricted};
+use api::{Caller, Method, Unrestricted};
 use axum::http::{HeaderValue, Request, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::budget::{Budget, Charge};
+use crate::framing::Framing;
 use crate::http::{Served, Socket, discard_body, serve_calls};
 use crate::login::{Authenticator, Direction, Login, LoginError};
 use crate::response::{self, Messages};
@@ -93,23 +95,29 @@ impl Service {
 
 impl Connection {
     async fn handle(&self, mut request: Request<Incoming>) -> Response {
-        let encoding = encoding_of(&request).unwrap_or(Encoding::Json);
+        let known = Framing::of(request.headers());
+        let framing = known.unwrap_or(Framing::JSON);
+        let encoding = framing.encoding;
         let method = Method::at(request.uri().path(), encoding);
         let open = self.service.counts.begin(method);
-        let (reply, challenge) = match self.authenticate(&request).await {
+        let (reply, challenge) = match self.authenticate(&request, known).await {
             Ok(login) => {
                 let challenge = login.as_ref().and_then(|login| login.challenge());
-                (self.call(login, method, encoding, &mut request).await, challenge)
+                let call = pin!(self.call(login, method, framing, &mut request));
+                let Some(reply) = framing.in_time(call).await else {
+                    return response::deadline_exceeded();
+                };
+                (reply, challenge)
             }
             Err(LoginError { refusal, challenge }) => (Err(refused(refusal)), challenge),
         };
         match reply {
             Ok(Reply::Single(message)) => {
                 open.end(None);
-                response::single(encoding, &self.budget, &message)
+                response::single(framing, &self.budget, &message)
             }
             Ok(Reply::Stream(messages)) => {
-                response::stream(encoding, self.pull_budget.clone(), messages, open)
+                response::stream(framing, self.pull_budget.clone(), messages, open)
             }
             Ok(Reply::Standard) => {
                 open.end(None);
@@ -128,6 +136,7 @@ impl Connection {
     async fn authenticate(
         &self,
         request: &Request<Incoming>,
+        framing: Option<Framing>,
     ) -> Result<Option<Arc<dyn Login>>, LoginError> {
         // A browser sends it with every POST, also for a site that has pointed its name at this node.
         if request.headers().contains_key(header::ORIGIN) {
@@ -137,7 +146,7 @@ impl Connection {
             )
             .into());
         }
-        if request.method() != "POST" || encoding_of(request).is_none() {
+        if request.method() != "POST" || framing.is_none() {
             let detail = "send a POST with the content type application/json, or use gRPC";
             return Err(Refusal::new(Code::Malformed, detail).into());
         }
@@ -153,7 +162,7 @@ impl Connection {
         &self,
         login: Option<Arc<dyn Login>>,
         method: Option<Method>,
-        encoding: Encoding,
+        framing: Framing,
         request: &mut Request<Incoming>,
     ) -> Result<Reply> {
         let path = request.uri().path();
@@ -163,10 +172,11 @@ impl Connection {
         let method = method
             .ok_or_else(|| Error::new(Code::Unsupported, format!("there is no call {path:?}")))?;
         let writes = matches!(method, Method::Append | Method::Commit | Method::Transact);
+        let reads = matches!(method, Method::Read | Method::ReadStream);
         if writes {
             check_rate(login.as_deref(), Direction::Write)?;
         }
-        if method == Method::Read {
+        if reads {
             check_rate(login.as_deref(), Direction::Read)?;
         } else if method == Method::Transact {
             throttle(login.as_deref(), Direction::Read, DELAY_MAX).await?;
@@ -180,7 +190,11 @@ impl Connection {
                 format!("the request did not arrive within {BODY_TIMEOUT:?}"),
             )
         };
-        let body = response::unframe(encoding, body.map_err(late)??)?;
+        let (encoding, bytes_max) = (framing.encoding, self.service.knobs.transaction_bytes_max);
+        let body = framing.unframe(body.map_err(late)??, bytes_max)?;
+        if body.len() as u64 > bytes_max {
+            return Err(too_large(bytes_max));
+        }
         let decoded_bytes = encoding.decoded_bytes(&self.service.schema, method, &body)?;
         charge.try_add(decoded_bytes + REQUEST_COPIES * body.len())?;
         admit(login.as_deref().filter(|_| writes), Direction::Write, &body).await?;
@@ -192,19 +206,19 @@ impl Connection {
             None => Arc::new(Unrestricted),
         };
         if method == Method::Pull {
-            return self
-                .pull(login, gateway.call_pull(caller, encoding, body))
-                .await
-                .map(Reply::Stream);
+            // Only the node's limit applies, because a client may read its pulls in turn.
+            let caller = Arc::new(self.service.version_budget.for_connection().meter(caller));
+            let open = gateway.call_pull(caller, encoding, body);
+            return Box::pin(self.pull(login, open)).await.map(Reply::Stream);
         }
         let caller = self.budget.meter(caller);
         let message = gateway.call(&caller, method, encoding, body).await?;
         // The outcome of a write must reach its caller.
-        if matches!(method, Method::Read | Method::ListStreams) {
+        if reads || method == Method::ListStreams {
             drop(charge);
             self.budget.check()?;
         }
-        if method == Method::Read {
+        if reads {
             admit(login.as_deref(), Direction::Read, &message).await?;
         } else {
             count(login.as_deref(), Direction::Read, &message);
@@ -242,10 +256,7 @@ impl Connection {
             charge.try_add(data.len())?;
             bytes.extend_from_slice(&data);
         }
-        Err(Error::new(
-            Code::TransactionTooLarge,
-            format!("the request exceeds transaction_bytes_max ({max})"),
-        ))
+        Err(too_large(max))
     }
 
     /// Opens a pull, and holds it to the limits of the node and its principal.
@@ -297,11 +308,11 @@ impl Connection {
     }
 }
 
-fn encoding_of(request: &Request<Incoming>) -> Option<Encoding> {
-    match request.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next()?.trim() {
-        "application/grpc" | "application/grpc+proto" => Some(Encoding::Protobuf),
-        kind => kind.eq_ignore_ascii_case("application/json").then_some(Encoding::Json),
-    }
+fn too_large(bytes_max: u64) -> Error {
+    Error::new(
+        Code::TransactionTooLarge,
+        format!("the request exceeds transaction_bytes_max ({bytes_max})"),
+    )
 }
 
 /// Waits until the principal is within its rate.

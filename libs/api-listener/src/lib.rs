@@ -13,6 +13,7 @@ mod availability;
 mod budget;
 mod call;
 mod counts;
+mod framing;
 mod http;
 mod login;
 mod response;

@@ -1,4 +1,4 @@
-//! The framing of messages and errors: gRPC's, or one line of JSON for each.
+//! Responses and errors: in gRPC's form, or one line of JSON for each.
 
 use std::convert::Infallible;
 
@@ -6,7 +6,7 @@ use api::Encoding;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use common::Class;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
@@ -17,50 +17,43 @@ use serde_json::json;
 
 use super::budget::Budget;
 use super::counts::OpenCall;
+use super::framing::{Framing, GRPC_ENCODING};
 
 /// A detail may quote the request, and gRPC clients limit the size of trailers.
 const DETAIL_BYTES_MAX: usize = 1024;
 
 pub(super) type Messages = BoxStream<'static, Result<Bytes>>;
 
-/// The one message of a request.
-pub(super) fn unframe(encoding: Encoding, mut body: Bytes) -> Result<Bytes> {
-    if encoding == Encoding::Json {
-        return Ok(body);
-    }
-    match (body.try_get_u8(), body.try_get_u32()) {
-        (Ok(0), Ok(bytes)) if bytes as usize == body.len() => Ok(body),
-        (Ok(1), _) => Err(Error::new(Code::Unsupported, "requests cannot be compressed")),
-        _ => Err(Error::new(Code::Malformed, "the request is not one gRPC message")),
-    }
-}
-
-pub(super) fn single(encoding: Encoding, budget: &Budget, message: &[u8]) -> Response {
-    let data = frame(encoding, budget, message);
-    match encoding {
-        Encoding::Protobuf => {
-            of_frames(encoding, stream::iter([Frame::data(data), Frame::trailers(trailers(None))]))
-        }
+pub(super) fn single(framing: Framing, budget: &Budget, message: &[u8]) -> Response {
+    let data = budget.attach(framing.frame(message));
+    let response = match framing.encoding {
+        Encoding::Protobuf => of_frames(
+            framing.encoding,
+            stream::iter([Frame::data(data), Frame::trailers(trailers(None))]),
+        ),
         Encoding::Json => of_type("application/json", data.into()),
-    }
+    };
+    with_codec(framing, response)
 }
 
 pub(super) fn stream(
-    encoding: Encoding,
+    mut framing: Framing,
     budget: Budget,
     messages: Messages,
     call: OpenCall,
 ) -> Response {
+    let encoding = framing.encoding;
+    // Some HTTP libraries stop after the first of several gzip members.
+    framing.compresses_response &= encoding == Encoding::Protobuf;
     let frames = stream::unfold(Some((messages, budget, call)), move |open| async move {
         let (mut messages, budget, call) = open?;
-        let error = match messages.next().await {
-            Some(Ok(message)) => {
-                return Some((
-                    Frame::data(frame(encoding, &budget, &message)),
-                    Some((messages, budget, call)),
-                ));
+        let error = match framing.in_time(messages.next()).await {
+            Some(Some(Ok(message))) => {
+                let data = budget.attach(framing.frame(&message));
+                return Some((Frame::data(data), Some((messages, budget, call))));
             }
-            end => end.and_then(Result::err),
+            Some(end) => end.and_then(Result::err),
+            None => return Some((Frame::trailers(deadline_trailers()), None)),
         };
         call.end(error.as_ref());
         let last = match encoding {
@@ -72,6 +65,12 @@ pub(super) fn stream(
     let mut response = of_frames(encoding, frames.fuse());
     // Otherwise nginx holds lines back until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    with_codec(framing, response)
+}
+
+pub(super) fn deadline_exceeded() -> Response {
+    let mut response = of_type("application/grpc", Body::empty());
+    response.headers_mut().extend(deadline_trailers());
     response
 }
 
@@ -96,11 +95,21 @@ pub(super) fn error(
     response
 }
 
-fn frame(encoding: Encoding, budget: &Budget, message: &[u8]) -> Bytes {
-    budget.attach(match encoding {
-        Encoding::Protobuf => [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat(),
-        Encoding::Json => [message, b"\n"].concat(),
-    })
+fn with_codec(framing: Framing, mut response: Response) -> Response {
+    if framing.compresses_response {
+        let name =
+            if framing.encoding == Encoding::Json { "content-encoding" } else { GRPC_ENCODING };
+        response.headers_mut().insert(name, HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// Without a code of ours, so that clients treat it like their own timer: a write may have committed.
+fn deadline_trailers() -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    let status = tonic::Status::deadline_exceeded("the call's deadline has passed");
+    status.add_header(&mut trailers).expect("the message is ASCII");
+    trailers
 }
 
 fn of_frames(

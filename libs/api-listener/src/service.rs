@@ -29,6 +29,8 @@ pub struct Service {
     pub(crate) budget: Budget,
     /// Apart, so that stalled consumers do not stop other calls.
     pub(crate) pull_budget: Budget,
+    /// For the large versions that pulls are sending. Apart, so that small ones always pass.
+    pub(crate) version_budget: Budget,
     pub(crate) pulls: Arc<Semaphore>,
     pub(crate) availability: Availability,
     pub(crate) counts: CallCounts,
@@ -44,6 +46,7 @@ impl Service {
             standard_services: TowerToHyperService::new(standard_services(&availability)?),
             budget: Budget::default(),
             pull_budget: Budget::default(),
+            version_budget: Budget::default(),
             pulls: Semaphore::new(PULLS_MAX).into(),
             availability,
             counts: CallCounts::default(),
