@@ -24,12 +24,16 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 14] = [
+const TABLE_COUNTS: [&str; 18] = [
     "api.commits",
+    "api.offsets_held",
+    "api.offsets_taken",
     "api.partial_responses",
     "api.refusals",
+    "tables.adds",
     "tables.engine_errors",
     "tables.engines_resumed",
+    "tables.expired_leases",
     "tables.expired_rows",
     "tables.loads_after_trim",
     "tables.prefix_checkpoints",

@@ -147,7 +147,7 @@ fn find(bug: Bug, seeds_max: u64, finds: u64) -> Found {
     let mode = match found.expected_oracle {
         _ if bug.id.starts_with('E') => Mode::Archive,
         _ if bug.id == InjectedBug::PreparedNotPushed.id() => Mode::OldRebuild,
-        "I17" | "I26" | "I30" => Mode::Tables,
+        "I17" | "I26" | "I30" | "I31" | "I32" => Mode::Tables,
         oracle if oracle.starts_with("O20") => Mode::Liveness,
         oracle if oracle.starts_with('K') => Mode::Kafka,
         _ => Mode::Native,

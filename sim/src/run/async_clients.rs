@@ -23,8 +23,7 @@ pub fn run_tables(seed: u64, options: &Options) -> Outcome {
 }
 
 pub(super) fn tables_phases(run: &mut Run, tick: Duration) -> Result<(), Violation> {
-    let workload =
-        Rc::new(tables::Workload::new(run.clients.len(), tick, run.shared.borrow().may_rot));
+    let workload = Rc::new(tables::Workload::new(run.clients.len(), tick, &run.shared.borrow()));
     run.shared.borrow_mut().tables = Some(workload.clone());
     run.start_all();
     run.until("tables", WARM_UP_MS, |_| workload.have_all_reached(tables::Phase::Opened))?;

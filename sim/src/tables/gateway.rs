@@ -59,14 +59,25 @@ impl Application {
             key: Some(written),
             delete: value.is_none(),
             value,
+            ..<_>::default()
         }];
         let (request_id, value) =
             (attempt.to_string(), (attempt as u64).to_be_bytes().to_vec().into());
         let appends = vec![v1::Event { stream: "journal".into(), value, ..<_>::default() }];
         let response = if is_interactive {
-            let request =
-                CommitRequest { request_id, read_version, ranges: got.ranges, writes, appends };
-            self.send_twice(async || gateway.commit(&Unrestricted, request.clone()).await).await
+            let request = CommitRequest {
+                request_id,
+                read_version,
+                ranges: got.ranges,
+                writes,
+                appends,
+                retry_token: self.retry_token.take(),
+            };
+            let response = self
+                .send_twice(async || gateway.commit(&Unrestricted, request.clone()).await)
+                .await;
+            self.retry_token.set(response.retry_token.clone());
+            response
         } else {
             let (key, exists) = (Some(key), found.is_none().then_some(false));
             let conditions = vec![v1::Condition {
@@ -121,7 +132,10 @@ impl Application {
         copy.await.or_else(|error| if error.code() == Code::Trimmed { Ok(()) } else { Err(error) })
     }
 
-    async fn send_twice(&self, send: impl AsyncFn() -> Result<WriteResponse>) -> WriteResponse {
+    pub(super) async fn send_twice(
+        &self,
+        send: impl AsyncFn() -> Result<WriteResponse>,
+    ) -> WriteResponse {
         let copy = async || {
             self.executor.sleep(self.ticks(10)).await;
             match self.or_cancel(Box::pin(send())).await {
@@ -147,7 +161,7 @@ async fn assert_refusal_is_current(gateway: &Gateway, earlier_read: u64) -> Resu
     let key = || Some("never written".into());
     let condition =
         v1::Condition { table: TABLE.into(), key: key(), exists: Some(true), ..<_>::default() };
-    let write = v1::Write { table: TABLE.into(), key: key(), delete: true, value: None };
+    let write = v1::Write { table: TABLE.into(), key: key(), delete: true, ..<_>::default() };
     let request =
         TransactRequest { conditions: vec![condition], writes: vec![write], ..<_>::default() };
     let WriteResponse { committed, version, .. } = gateway.transact(&Unrestricted, request).await?;

@@ -9,8 +9,11 @@
 //! Each commit appends its attempt's number to the journal, which gives the order that `history` replays.
 
 mod consumers;
+mod counters;
+mod events;
 mod gateway;
 mod history;
+mod leases;
 mod orders;
 mod served;
 mod writers;
@@ -25,13 +28,14 @@ use client::handle::SessionHandle;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::{Code, NodeId, Prng};
-use futures_util::future::{join, join_all, join3, join5};
+use futures_util::future::{join, join_all, join3, join4, join5};
 use millrace_client::gateway::RowSource;
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
 use self::consumers::Stored;
 use self::history::History;
 use crate::tasks::{Executor, Tasks};
+use crate::workload::Shared;
 
 /// What outlives the processes.
 #[derive(Debug, Default)]
@@ -42,9 +46,11 @@ pub(crate) struct Workload {
     tick: Duration,
     process_count: usize,
     may_rot: bool,
+    has_old_connections: bool,
     /// The processes that have reached each phase.
     reached: RefCell<BTreeMap<Phase, BTreeSet<NodeId>>>,
     history: RefCell<History>,
+    adds: RefCell<counters::Adds>,
     disks: RefCell<BTreeMap<NodeId, Rc<Stored>>>,
 }
 
@@ -62,6 +68,9 @@ struct Application {
     executor: Rc<Executor>,
     session: SessionHandle,
     stored: Rc<Stored>,
+    /// From the API's last refused commit.
+    retry_token: Cell<String>,
+    lease_number: Cell<u64>,
 }
 
 struct Connection {
@@ -74,15 +83,23 @@ struct Connection {
 }
 
 impl Workload {
-    pub(crate) fn new(process_count: usize, tick: Duration, may_rot: bool) -> Self {
-        Self { tick, may_rot, process_count, ..Self::default() }
+    pub(crate) fn new(process_count: usize, tick: Duration, run: &Shared) -> Self {
+        let (may_rot, has_old_connections) = (run.may_rot, run.has_old_connections());
+        Self { tick, may_rot, has_old_connections, process_count, ..Self::default() }
     }
 
     pub(crate) fn start_process(self: Rc<Self>, node: NodeId, rng: &mut Prng) -> Tasks {
         let (tasks, session) = Tasks::new(rng);
         let stored = self.disks.borrow_mut().entry(node).or_default().clone();
-        let application =
-            Application { workload: self, node, executor: tasks.executor.clone(), session, stored };
+        let application = Application {
+            workload: self,
+            node,
+            executor: tasks.executor.clone(),
+            session,
+            stored,
+            retry_token: Cell::default(),
+            lease_number: rng.next().into(),
+        };
         tasks.executor.spawn(Box::pin(application.run()));
         tasks
     }
@@ -114,7 +131,12 @@ impl Application {
                 self.repeat(async || self.project_orders(&open.db).await),
             );
             let sequence = self.repeat(async || self.extend_sequence(&open, &service).await);
-            join3(transactions, orders, sequence).await;
+            let others = Box::pin(join3(
+                self.repeat(async || self.add_concurrently(&open).await),
+                self.repeat(async || self.if_supported(self.append_event(&open).await)),
+                self.repeat(async || self.if_supported(self.renew_lease(&open.db).await)),
+            ));
+            join4(transactions, orders, sequence, others).await;
             self.reach(Phase::Written);
             while !self.workload.have_all_reached(Phase::Written) {
                 self.pause(5).await;
@@ -127,8 +149,10 @@ impl Application {
         let copy = self.repeat(async || self.copy_table(&open).await);
         let pull = self.repeat(async || self.pull_table(&open.gateway).await);
         let others = join3(copy, pull, self.repeat(async || self.renew_row(&open.db).await));
-        join5(write_and_check, others, self.apply_feed(feed), consume, self.compact(&open.db))
-            .await;
+        let ages = RefCell::default();
+        let upkeep =
+            Box::pin(join(self.compact(&open.db, &ages), self.expire_leases(&open.db, &ages)));
+        join5(write_and_check, others, self.apply_feed(feed), consume, upkeep).await;
     }
 
     async fn connect(&self, source: RowSource) -> Result<Connection> {
@@ -150,15 +174,19 @@ impl Application {
     }
 
     /// Every process compacts and expires rows, so these race.
-    async fn compact(&self, db: &Database) {
-        let (mut compactor, mut ages) = (TableCompactor::default(), VersionAges::default());
+    async fn compact(&self, db: &Database, measured: &RefCell<VersionAges>) {
+        let (mut compactor, mut expirer) =
+            (TableCompactor::default(), ::tables::Expirer::default());
         compactor.dirty_bytes_min = 0;
         (compactor.trim_delay, compactor.tombstone_retention) = (self.ticks(20), self.ticks(50));
-        while !self.workload.is_stopping.get() {
+        while !self.workload.have_all_reached(Phase::Written) {
             self.pause(30).await;
             let Ok(version) = self.session.read_version().await else { continue };
-            ages.observe(self.executor.now(), version);
-            self.expire(db, &ages).await;
+            measured.borrow_mut().observe(self.executor.now(), version);
+            let ages = measured.borrow().clone();
+            for (_, error) in expirer.pass(db, &ages).await.unwrap_or_default() {
+                self.assert_transient(&error);
+            }
             if self.below(8) == 0 {
                 db.unload_tables(0);
             }
@@ -235,6 +263,18 @@ impl Application {
             error.is_retryable() || error.is_outcome_unknown() || is_damage,
             "a final error: {error}"
         );
+    }
+
+    /// A client must refuse some calls while a connection leads to an old release.
+    fn if_supported(&self, result: Result<()>) -> Result<()> {
+        match result {
+            Err(error)
+                if error.code() == Code::Unsupported && self.workload.has_old_connections =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     fn reach(&self, phase: Phase) {

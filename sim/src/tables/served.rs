@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ::tables::{Engine, Entries, Expirer, Settings, Store, TableServer};
+use ::tables::{Engine, Entries, Settings, Store, TableServer};
 use bytes::Bytes;
 use client::Error;
-use common::ages::VersionAges;
 use common::{Code, StreamId};
 use millrace_client::gateway::RowSource;
 use millrace_client::{Clock, Database};
@@ -80,12 +79,6 @@ impl Application {
             }
         }
         Ok(())
-    }
-
-    pub(super) async fn expire(&self, db: &Database, ages: &VersionAges) {
-        for (_, error) in Expirer::default().pass(db, ages).await.unwrap_or_default() {
-            self.assert_transient(&error);
-        }
     }
 }
 

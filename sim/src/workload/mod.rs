@@ -225,8 +225,12 @@ impl Shared {
     /// The protocol of a client's connection. In half of the seeds some lead to the first release, as during
     /// an upgrade.
     pub(crate) const fn protocol_of(&self, connection: common::Incarnation) -> u16 {
-        let is_old = self.seed % 2 == 1 && connection.0.is_multiple_of(4);
+        let is_old = self.has_old_connections() && connection.0.is_multiple_of(4);
         if is_old { common::wire::PROTOCOL_MIN } else { common::wire::PROTOCOL }
+    }
+
+    pub(crate) const fn has_old_connections(&self) -> bool {
+        self.seed % 2 == 1
     }
 
     /// Writers delete no streams in this run.
