@@ -305,7 +305,7 @@ fn an_open_address_needs_authentication() {
 }
 
 /// With the table `t` and the stream `s`.
-fn with_table(test: impl AsyncFnOnce(&mut Node, Database, Table)) {
+pub(super) fn with_table(test: impl AsyncFnOnce(&mut Node, Database, Table)) {
     with_node(async |node, db| {
         call(node, "create-stream", json!({"name": "s"}));
         call(node, "create-stream", json!({"name": "t", "is_table": true}));

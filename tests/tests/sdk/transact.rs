@@ -74,7 +74,7 @@ async fn swap(gateway: &Gateway, read: &str, old: &str, new: &str) -> Result<Wri
             table: "t".into(),
             key: bytes("k"),
             value: bytes(new),
-            delete: false,
+            ..<_>::default()
         }],
         ..<_>::default()
     };

@@ -37,6 +37,29 @@ fn a_refused_call_is_not_reset_while_its_client_sends() {
     });
 }
 
+#[test]
+fn a_call_ends_at_its_deadline() {
+    with_stream(|node| {
+        let mut block = vec![0x83, 0x86];
+        for field in [
+            [":path", "/millrace.v1.Millrace/Pull"],
+            ["content-type", "application/grpc"],
+            ["grpc-timeout", "200m"],
+        ] {
+            block.push(0);
+            block.extend(
+                field.iter().flat_map(|text| [&[text.len() as u8], text.as_bytes()].concat()),
+            );
+        }
+        // It follows the stream `s`, and so has no end of its own.
+        let pull = frame(DATA, END_STREAM, 1, b"\0\0\0\0\x05\x0a\x01s\x38\x01");
+        let mut socket = connect(node.api());
+        socket.write_all(&[frame(HEADERS, END_HEADERS, 1, &block), pull].concat()).unwrap();
+        let is_last = |head: [u8; 9]| head[3..5] == [HEADERS, END_HEADERS | END_STREAM];
+        assert!((0..20).any(|_| is_last(skip_frame(&mut socket))));
+    });
+}
+
 fn connect(address: &str) -> TcpStream {
     let mut socket = socket(address);
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
@@ -56,8 +79,15 @@ fn frame(kind: u8, flags: u8, id: u32, body: &[u8]) -> Vec<u8> {
 fn expect_response(socket: &mut TcpStream, id: u32, forbidden_kind: u8) {
     let mut head = [0; 9];
     while head[3] != DATA || head[5..] != id.to_be_bytes() {
-        socket.read_exact(&mut head).unwrap();
+        head = skip_frame(socket);
         assert_ne!(head[3], forbidden_kind);
-        socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).unwrap();
     }
+}
+
+/// Returns its header.
+fn skip_frame(socket: &mut TcpStream) -> [u8; 9] {
+    let mut head = [0; 9];
+    socket.read_exact(&mut head).unwrap();
+    socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).unwrap();
+    head
 }
