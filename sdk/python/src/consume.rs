@@ -162,7 +162,7 @@ fn batch_fields(batch: sdk::Batch) -> BatchFields {
     (batch.version.0, batch.commit_time.0, records, batch.may_be_partial, created, deleted)
 }
 
-fn record_fields(delivered: sdk::Delivered) -> RecordFields {
+pub(crate) fn record_fields(delivered: sdk::Delivered) -> RecordFields {
     let sdk::Delivered { stream, offset, position, record } = delivered;
     let sdk::Record { op, event_time_us, key, value, headers } = record;
     let op = match op {

@@ -118,6 +118,9 @@ fn conflict(conflict: &Conflict) -> Option<(&'static str, Option<String>, Bytes,
             Some(("range", Some(table.to_string()), begin, end))
         }
         Conflict::Lock(name) => Some(("lock", None, name, None)),
+        Conflict::NextOffset(stream) => {
+            Some(("next_offset", Some(stream.to_string()), Bytes::new(), None))
+        }
         _ => None,
     }
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use millrace_client::gateway::incomplete_topic_warning;
 use millrace_client::{
-    self as sdk, Config, Offset, PullOptions, Retention, SubscribeOptions, Version,
+    self as sdk, Config, Offset, PullOptions, ReadOptions, Retention, SubscribeOptions, Version,
 };
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::connection::{Connection, Handle};
-use crate::consume::{Checkpointer, Feed, FilterTerms, Reader, Service, Start};
-use crate::convert::{Failure, Result, Timeout};
+use crate::consume::{Checkpointer, Feed, FilterTerms, Reader, Service, Start, record_fields};
+use crate::convert::{Data, Failure, Result, Timeout};
 use crate::transaction::{Attempts, Options};
 
 #[pyclass(frozen, module = "millrace._native")]
@@ -133,6 +133,36 @@ impl Database {
             _ => Retention::UntilConsumed,
         };
         self.0.call(|db| async move { Ok(db.retain(&stream.0, retention).await?) })
+    }
+
+    fn retention(&self, stream: Source) -> Result<Call> {
+        self.0.call(|db| async move {
+            let retention = db.retention(&stream.0).await?;
+            let (age_ms, size_bytes) = retention.limits();
+            Ok((age_ms, size_bytes, retention == Retention::Forever))
+        })
+    }
+
+    fn add(&self, table: &Table, key: Data, amount: i64) -> Result<Call> {
+        let table = table.handle.get()?.clone();
+        self.0.call(|db| async move { Ok(db.add(&table, key.0, amount).await?) })
+    }
+
+    fn read_stream(
+        &self,
+        stream: Source,
+        offset: Option<u64>,
+        limit: u64,
+        reverse: bool,
+    ) -> Result<Call> {
+        let options = ReadOptions::new().limit(limit);
+        let options = offset.map(Offset).into_iter().fold(options, ReadOptions::offset);
+        let options = if reverse { options.reverse() } else { options };
+        self.0.call(|db| async move {
+            let page = db.read_stream(&stream.0, options).await?;
+            let records = Vec::from_iter(page.records.into_iter().map(record_fields));
+            Ok((records, page.has_more, page.offsets.start.0, page.offsets.end.0))
+        })
     }
 
     fn expire_rows(&self, table: Source, age_ms: Option<u64>) -> Result<Call> {

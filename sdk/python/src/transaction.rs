@@ -1,5 +1,7 @@
 //! Transactions, and the steps of their retry loop.
 
+use std::time::Duration;
+
 use millrace_client::{self as sdk, Range, Record, RunOptions};
 use pyo3::prelude::*;
 
@@ -90,6 +92,20 @@ impl Transaction {
 
     fn put(&self, table: &Table, key: Data, value: Data) -> Result<()> {
         Ok(self.0.get()?.put(table.handle.get()?, key.0, value.0)?)
+    }
+
+    fn put_with_ttl(&self, table: &Table, key: Data, value: Data, ttl_us: u64) -> Result<()> {
+        let ttl = Duration::from_micros(ttl_us);
+        Ok(self.0.get()?.put_with_ttl(table.handle.get()?, key.0, value.0, ttl)?)
+    }
+
+    fn add(&self, table: &Table, key: Data, amount: i64) -> Result<Call> {
+        let table = table.handle.get()?.clone();
+        self.0.call(|tx| async move { Ok(tx.add(&table, key.0, amount).await?) })
+    }
+
+    fn next_offset(&self, stream: Source) -> Result<Call> {
+        self.0.call(|tx| async move { Ok(tx.next_offset(&stream.0).await?.0) })
     }
 
     fn delete(&self, table: &Table, key: Data) -> Result<()> {

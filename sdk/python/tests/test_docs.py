@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from mypy import api as mypy
 
 from conftest import output
@@ -31,10 +32,12 @@ print([[record.value for record in batch.records] for batch in db.pull([seats, b
     assert output(python(program)) == "[[b'order 7', b'order 7 has 12A']]\n"
 
 
-def test_examples_print_what_they_say(python):
-    expected = re.findall(r"print\(.*\)  # (.*)", PROGRAM)
+@pytest.mark.parametrize("page", ["python.md", "guide/patterns.md"])
+def test_examples_print_what_they_say(python, page):
+    program = examples(f"docs/src/{page}")
+    expected = re.findall(r"print\(.*\)  # (.*)", program)
     assert expected
-    assert output(python(PROGRAM)).splitlines() == expected
+    assert output(python(program)).splitlines() == expected
 
 
 def test_examples_type_check_and_mistakes_do_not():

@@ -12,7 +12,7 @@ from ._errors import (
     TimedOutError,
 )
 from ._native import Stream, Table
-from ._results import Batch, Committed, Record, Update
+from ._results import Batch, Committed, Page, Record, Retention, Update
 
 __version__ = _native.VERSION
 __all__ = [
@@ -26,8 +26,10 @@ __all__ = [
     "Feed",
     "ForkError",
     "OutcomeUnknownError",
+    "Page",
     "Pull",
     "Record",
+    "Retention",
     "Service",
     "Stream",
     "Subscription",

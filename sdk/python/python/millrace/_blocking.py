@@ -67,6 +67,8 @@ class Transaction(Writes):
     get_many = tracked(_method(aio.Transaction.get_many))
     scan = tracked(_method(aio.Transaction.scan))
     delete_range = tracked(_method(aio.Transaction.delete_range))
+    add = tracked(_method(aio.Transaction.add))
+    next_offset = tracked(_method(aio.Transaction.next_offset))
     read_version = tracked(_method(aio.Transaction.read_version))
 
 
@@ -179,6 +181,8 @@ class Database(_Runner, _Closing):
     streams = _method(aio.Database.streams)
     streams_with_prefix = _method(aio.Database.streams_with_prefix)
     append = _method(aio.Database.append)
+    add = _method(aio.Database.add)
+    read_stream = _method(aio.Database.read_stream)
     pull = _then(_method(aio.Database.pull), Pull)
     subscribe = _then(_method(aio.Database.subscribe), Subscription)
     unsubscribe = _method(aio.Database.unsubscribe)
@@ -188,6 +192,7 @@ class Database(_Runner, _Closing):
     latest_version = _method(aio.Database.latest_version)
     offsets = _method(aio.Database.offsets)
     retain = _method(aio.Database.retain)
+    retention = _method(aio.Database.retention)
     expire_rows = _method(aio.Database.expire_rows)
     trim = _method(aio.Database.trim)
     delete = _method(aio.Database.delete)

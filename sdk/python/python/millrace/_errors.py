@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-ConflictKind = Literal["key", "range", "lock"]
+ConflictKind = Literal["key", "range", "lock", "next_offset"]
 
 
 @dataclass(frozen=True)
 class Conflict:
-    """A key, range or lock that a transaction read and another one then wrote."""
+    """A key, range, lock or stream's next offset that a transaction read and another one then wrote."""
 
     kind: ConflictKind
     table: str | None
-    """None for a lock."""
+    """The table or stream; None for a lock."""
     key: bytes
     """The key, the beginning of the range, or the name of the lock."""
     end: bytes | None = None

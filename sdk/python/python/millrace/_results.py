@@ -87,6 +87,26 @@ class Update:
     mark: int
 
 
+@dataclass(slots=True)
+class Page:
+    """Consecutive records of one stream, in the direction of the read."""
+
+    records: list[Record]
+    has_more: bool
+    """The page ended at its limit or at about 2 MiB, and further records follow."""
+    offsets: range
+    """The offsets of all retained records."""
+
+
+@dataclass(frozen=True)
+class Retention:
+    """When records are deleted; without any of these, once every consumer has checkpointed them."""
+
+    age: timedelta | None = None
+    size_bytes: int | None = None
+    forever: bool = False
+
+
 class Decoder:
     """Builds batches of these streams from the extension's tuples."""
 
@@ -96,9 +116,12 @@ class Decoder:
     def __call__(self, fields: _native._Batch) -> Batch:
         version, commit_time_us, rows, may_be_partial, created, deleted = fields
         self._names.update(created)
-        records = [
+        records = self.records(rows)
+        new, gone = tuple(name for _, name in created), tuple(self._names.pop(stream) for stream in deleted)
+        return Batch(version, commit_time_us, records, may_be_partial, new, gone)
+
+    def records(self, rows: list[_native._Record]) -> list[Record]:
+        return [
             Record(self._names[stream], offset, transaction, OPS[op], key, value, time_us, headers)
             for stream, offset, transaction, op, key, value, time_us, headers in rows
         ]
-        new, gone = tuple(name for _, name in created), tuple(self._names.pop(stream) for stream in deleted)
-        return Batch(version, commit_time_us, records, may_be_partial, new, gone)

@@ -26,10 +26,10 @@ from .._arguments import (
     stream_list,
 )
 from .._native import Stream, Table
-from .._results import Committed, Decoder
+from .._results import Committed, Decoder, Page, Retention
 from ._calls import Closing, wait
 from ._consume import Feed, Pull, Service, Subscription
-from ._transaction import Runner
+from ._transaction import Runner, outcome
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -111,6 +111,22 @@ class Database(Runner, Closing):
             lambda tx: tx.append(stream, value, key=key, event_time=event_time, headers=pairs),
             idempotency_id=idempotency_id,
         )
+
+    async def add(self, table: Table, key: Data, amount: int) -> int:
+        """Adds to a counter, exactly once, and returns the sum. Concurrent calls share a transaction.
+
+        The row's value is a signed 64-bit integer in decimal, and a missing row counts as 0.
+        """
+        return await outcome(self._handle.add(table, key, amount))
+
+    async def read_stream(
+        self, stream: Stream | Table, *, offset: int | None = None, limit: int = 1000, reverse: bool = False
+    ) -> Page:
+        """Reads a page from `offset`; by default from the oldest record, or the newest with `reverse`."""
+        if offset:
+            await self._check_offset(stream, offset)
+        rows, has_more, first, end = await wait(self._handle.read_stream(stream, offset, limit, reverse))
+        return Page(Decoder([stream]).records(rows), has_more, range(first, end))
 
     async def pull(
         self,
@@ -229,6 +245,13 @@ class Database(Runner, Closing):
         at_most_one(age=age, size_bytes=size_bytes, forever=forever or None)
         age_ms = None if age is None else age // timedelta(milliseconds=1)
         await wait(self._handle.retain(stream, age_ms, size_bytes, forever))
+
+    async def retention(self, stream: Stream | Table) -> Retention:
+        """The setting of `retain`, or of `expire_rows` for a table."""
+        age_ms, size_bytes, forever = await wait(self._handle.retention(stream))
+        ms = timedelta(milliseconds=1)
+        age = None if age_ms is None else ms * min(age_ms, timedelta.max // ms)
+        return Retention(age, size_bytes, forever)
 
     async def expire_rows(self, table: Table, age: timedelta | None) -> None:
         """Has the cluster delete each row some time after its last write is `age` old; never for None."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
+from datetime import timedelta
 from typing import Any, TypeVar, overload
 from uuid import UUID
 
@@ -89,7 +90,7 @@ class Runner:
                     if not await wait(attempts.abort()):
                         raise
                 else:
-                    if commit := await _outcome(attempts.commit()):
+                    if commit := await outcome(attempts.commit()):
                         return Committed(value, commit.version, commit.attempts, commit)
 
 
@@ -100,9 +101,14 @@ class Writes:
         self._handle, self._calls = handle, calls
 
     @tracked
-    def put(self, table: Table, key: Data, value: Data) -> None:
-        """Sets the value of a key."""
-        self._handle.put(table, key, value)
+    def put(self, table: Table, key: Data, value: Data, *, ttl: timedelta | None = None) -> None:
+        """Sets the value of a key. The row is deleted after `ttl`, unless it is written again first."""
+        if ttl is None:
+            self._handle.put(table, key, value)
+        elif isinstance(ttl, timedelta):
+            self._handle.put_with_ttl(table, key, value, max(0, ttl // timedelta(microseconds=1)))
+        else:
+            raise TypeError(f"ttl must be a timedelta, not {type(ttl).__name__}")
 
     @tracked
     def delete(self, table: Table, key: Data) -> None:
@@ -178,6 +184,14 @@ class Transaction(Writes):
             raise ValueError('give begin, end or prefix; prefix="" deletes every row')
         return await wait(self._handle.delete_range(table, bounds(begin, end, prefix)))
 
+    async def add(self, table: Table, key: Data, amount: int) -> int:
+        """Like `Database.add`, but it reads the row, and so conflicts with other writers."""
+        return await wait(self._handle.add(table, key, amount))
+
+    async def next_offset(self, stream: Stream | Table) -> int:
+        """The offset that the stream's next record gets. Any concurrent append to it is a conflict."""
+        return await wait(self._handle.next_offset(stream))
+
     async def read_version(self) -> int:
         """The version that all reads see."""
         return await wait(self._handle.read_version())
@@ -193,10 +207,12 @@ class _Attempt(Transaction):
     get_many = TrackedAsync()
     scan = TrackedAsync()
     delete_range = TrackedAsync()
+    add = TrackedAsync()
+    next_offset = TrackedAsync()
     read_version = TrackedAsync()
 
 
-async def _outcome(commit: _native.Call[T]) -> T:
+async def outcome(commit: _native.Call[T]) -> T:
     try:
         return await wait(commit)
     except ClosedError as error:
