@@ -64,9 +64,26 @@ func (c *Client) Append(ctx context.Context, request *pb.AppendRequest) (*pb.Wri
 	return call(ctx, c, stub.Append, request, idempotent)
 }
 
+// Add adds to a row's decimal value once, and returns the sum. A missing row counts as 0.
+func (c *Client) Add(ctx context.Context, table string, key []byte, amount int64) (int64, error) {
+	write := &pb.Write{Table: table, Key: present(key), Add: &amount}
+	response, err := c.Transact(ctx, &pb.TransactRequest{Writes: []*pb.Write{write}})
+	if err != nil {
+		return 0, err
+	}
+	return response.Sums[0], nil
+}
+
 // Read reads at one version. It returns one page of each scan; [Tx.Scan] returns all.
 func (c *Client) Read(ctx context.Context, request *pb.ReadRequest) (*pb.ReadResponse, error) {
 	return call(ctx, c, stub.Read, request, readOnly)
+}
+
+// ReadStream returns one page of a stream by offset, forwards or backwards.
+func (c *Client) ReadStream(
+	ctx context.Context, request *pb.ReadStreamRequest,
+) (*pb.ReadStreamResponse, error) {
+	return call(ctx, c, stub.ReadStream, request, readOnly)
 }
 
 // AdvanceCursor records that the consumer has applied a version that was not partial.
@@ -115,7 +132,7 @@ func (c *Client) SetRetention(ctx context.Context, request *pb.SetRetentionReque
 	return err
 }
 
-// DescribeStream returns a stream's offsets and cursors.
+// DescribeStream returns a stream's offsets, cursors and retention.
 func (c *Client) DescribeStream(ctx context.Context, name string) (*pb.DescribeStreamResponse, error) {
 	return call(ctx, c, stub.DescribeStream, &pb.StreamRequest{Name: name}, readOnly)
 }

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
+
 	"millrace"
 	pb "millrace/millracev1"
 )
@@ -118,4 +121,22 @@ func TestALostDeleteSparesANewStreamOfTheSameName(t *testing.T) {
 	lossy := n.loseResponse("DeleteStream", func() { must(client.CreateStream(t.Context(), events)) })
 	equal(t, fails(t, lossy.DeleteStream(t.Context(), events), "transport").OutcomeUnknown, true)
 	equal(t, len(must(client.ListStreams(t.Context(), events))), 1)
+}
+
+func TestAnAddCountsOnceWhenTheResponseIsLost(t *testing.T) {
+	n, client := setUp(t)
+	equal(t, must(n.loseResponse("Transact", func() {}).Add(t.Context(), table, nil, 5)), 5)
+	equal(t, must(client.Add(t.Context(), table, nil, -7)), -2)
+}
+
+func TestAppendAndReadStreamWithGzip(t *testing.T) {
+	n, _ := setUp(t)
+	compress := grpc.WithDefaultCallOptions(grpc.UseCompressor(gzip.Name))
+	client := n.connect(millrace.Options{DialOptions: []grpc.DialOption{compress}})
+	long := strings.Repeat("b", 100_000)
+	must(client.Append(t.Context(), appendOf("a", long)))
+	request := &pb.ReadStreamRequest{Stream: events, Reverse: true, Limit: new(uint32(1))}
+	page := must(client.ReadStream(t.Context(), request))
+	equal(t, []any{string(page.Records[0].Value), page.More, page.NextOffset}, []any{long, true, uint64(2)})
+	equal(t, storedEvents(t, client), []string{"a", long})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -16,8 +17,10 @@ import (
 // After a conflict the body runs again, so it should have no other effects. No attempt begins after
 // Options.Timeout. An error from the body or from any read ends the attempt without a commit.
 func (c *Client) Run(ctx context.Context, body func(*Tx) error) error {
+	retryToken := ""
 	for retry := c.newRetries(); ; {
 		tx := &Tx{ctx: ctx, client: c, writes: map[rowKey]*pb.Write{}}
+		tx.request.RetryToken = retryToken
 		err := body(tx)
 		tx.ended = true
 		if err == nil && tx.err == nil {
@@ -25,6 +28,7 @@ func (c *Client) Run(ctx context.Context, body func(*Tx) error) error {
 		}
 		failure, failed := errors.AsType[*Error](tx.err)
 		if failed && failure.needsNewReads() && retry.pause(ctx, failure) {
+			retryToken = tx.request.RetryToken
 			continue
 		}
 		if err != nil {
@@ -67,9 +71,28 @@ func (tx *Tx) Put(table string, key, value []byte) {
 	tx.write(&pb.Write{Table: table, Key: present(key), Value: present(value)})
 }
 
+// PutWithTTL is Put for a row that is deleted this long after the commit, unless it is written again first.
+// The TTL is rounded up to milliseconds. If it is not positive, the transaction fails with "malformed".
+func (tx *Tx) PutWithTTL(table string, key, value []byte, ttl time.Duration) {
+	if ttl <= 0 && tx.err == nil {
+		tx.err = newError("malformed", "the TTL (%v) must be positive", ttl)
+	}
+	ms := uint64((ttl - 1).Milliseconds() + 1)
+	tx.write(&pb.Write{Table: table, Key: present(key), Value: present(value), TtlMs: &ms})
+}
+
 // Delete removes a key's row, if it has one.
 func (tx *Tx) Delete(table string, key []byte) {
 	tx.write(&pb.Write{Table: table, Key: present(key), Delete: true})
+}
+
+// DeleteRange removes the rows that [Tx.Scan] returns for the query, and returns their number.
+func (tx *Tx) DeleteRange(query *pb.Query) (int, error) {
+	rows, err := tx.Scan(query)
+	for _, row := range rows {
+		tx.Delete(query.Table, row.Key)
+	}
+	return len(rows), err
 }
 
 // Append adds an event to a stream that is not a table.
@@ -82,7 +105,7 @@ func (tx *Tx) write(write *pb.Write) {
 	tx.checkOpen()
 	row := rowKey{write.Table, string(write.Key)}
 	if earlier, written := tx.writes[row]; written {
-		earlier.Value, earlier.Delete = write.Value, write.Delete
+		earlier.Value, earlier.Delete, earlier.TtlMs = write.Value, write.Delete, write.TtlMs
 		return
 	}
 	tx.writes[row] = write
@@ -118,6 +141,7 @@ func (tx *Tx) commit() error {
 	tx.request.RequestId = rand.Text()
 	response, err := call(tx.ctx, tx.client, stub.Commit, &tx.request, idempotent)
 	if err == nil && !response.Committed {
+		tx.request.RetryToken = response.RetryToken
 		return &Error{Code: "conflict", Detail: response.Reason, Retryable: true}
 	}
 	return err

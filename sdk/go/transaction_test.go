@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"millrace"
 	pb "millrace/millracev1"
@@ -180,6 +181,60 @@ func TestATransactionNeedsNoReads(t *testing.T) {
 	_, client := setUp(t)
 	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error { tx.Append(event("a")); return nil }))
 	equal(t, storedEvents(t, client), []string{"a"})
+}
+
+func TestEachCommitHasTheTokenOfTheLastRefusal(t *testing.T) {
+	n, client := setUp(t)
+	var tokens []string
+	losing := n.intercept("Commit", func(count int, request any, send func() error) error {
+		tokens = append(tokens, request.(*pb.CommitRequest).RetryToken)
+		if count <= 2 {
+			succeeds(t, client.Run(t.Context(), increment))
+		}
+		return send()
+	})
+	succeeds(t, losing.Run(t.Context(), increment))
+	succeeds(t, losing.Run(t.Context(), increment))
+	equal(t, tokens, []string{"", tokens[1], tokens[2], ""})
+	equal(t, len(slices.Compact(tokens)), 4)
+}
+
+func TestTheLastWriteOfAKeySetsItsTTL(t *testing.T) {
+	n, _ := setUp(t)
+	sent := map[string]uint64{}
+	client := n.intercept("Commit", func(_ int, request any, send func() error) error {
+		for _, write := range request.(*pb.CommitRequest).Writes {
+			sent[string(write.Key)] = write.GetTtlMs()
+		}
+		return send()
+	})
+	for _, ttl := range []time.Duration{0, -time.Second} {
+		put := func(tx *millrace.Tx) error { tx.PutWithTTL(table, []byte("refused"), nil, ttl); return nil }
+		fails(t, client.Run(t.Context(), put), "malformed")
+	}
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		for _, key := range []string{"exact", "rounded", "put", "deleted"} {
+			tx.PutWithTTL(table, []byte(key), nil, time.Second)
+		}
+		tx.PutWithTTL(table, []byte("rounded"), nil, time.Nanosecond)
+		tx.Put(table, []byte("put"), nil)
+		tx.Delete(table, []byte("deleted"))
+		return nil
+	}))
+	equal(t, sent, map[string]uint64{"exact": 1000, "rounded": 1, "put": 0, "deleted": 0})
+}
+
+func TestDeleteRangeRemovesStoredRowsAndOwnWrites(t *testing.T) {
+	_, client := setUp(t)
+	succeeds(t, client.Run(t.Context(), increment))
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		tx.Put(table, []byte("cost"), nil)
+		tx.Put(table, []byte("debt"), nil)
+		equal(t, must(tx.DeleteRange(&pb.Query{Table: table, Prefix: []byte("c")})), 2)
+		return nil
+	}))
+	rows := must(client.Read(t.Context(), &pb.ReadRequest{Reads: []*pb.Query{{Table: table}}})).Results[0].Rows
+	equal(t, []any{len(rows), string(rows[0].Key)}, []any{1, "debt"})
 }
 
 func scanModel(model map[string]string, query *pb.Query) (rows []string) {

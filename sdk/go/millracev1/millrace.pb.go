@@ -243,6 +243,148 @@ func (x *ReadResponse) GetResults() []*QueryResult {
 	return nil
 }
 
+type ReadStreamRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Stream string                 `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
+	// Of the first record to return. One that is gone fails with `trimmed`. Default: the oldest retained
+	// record, or the newest with `reverse`.
+	Offset *uint64 `protobuf:"varint,2,opt,name=offset,proto3,oneof" json:"offset,omitempty"`
+	// The most records to return. Default: 1,000.
+	Limit *uint32 `protobuf:"varint,3,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// Towards older records.
+	Reverse       bool `protobuf:"varint,4,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadStreamRequest) Reset() {
+	*x = ReadStreamRequest{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadStreamRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadStreamRequest) ProtoMessage() {}
+
+func (x *ReadStreamRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadStreamRequest.ProtoReflect.Descriptor instead.
+func (*ReadStreamRequest) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ReadStreamRequest) GetStream() string {
+	if x != nil {
+		return x.Stream
+	}
+	return ""
+}
+
+func (x *ReadStreamRequest) GetOffset() uint64 {
+	if x != nil && x.Offset != nil {
+		return *x.Offset
+	}
+	return 0
+}
+
+func (x *ReadStreamRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ReadStreamRequest) GetReverse() bool {
+	if x != nil {
+		return x.Reverse
+	}
+	return false
+}
+
+type ReadStreamResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Records []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// The page ended at its limit or at about 2 MiB, and further records follow in its direction.
+	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	// Of the whole stream, as from DescribeStream.
+	FirstOffset   uint64 `protobuf:"varint,3,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	NextOffset    uint64 `protobuf:"varint,4,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadStreamResponse) Reset() {
+	*x = ReadStreamResponse{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadStreamResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadStreamResponse) ProtoMessage() {}
+
+func (x *ReadStreamResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadStreamResponse.ProtoReflect.Descriptor instead.
+func (*ReadStreamResponse) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ReadStreamResponse) GetRecords() []*Record {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *ReadStreamResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *ReadStreamResponse) GetFirstOffset() uint64 {
+	if x != nil {
+		return x.FirstOffset
+	}
+	return 0
+}
+
+func (x *ReadStreamResponse) GetNextOffset() uint64 {
+	if x != nil {
+		return x.NextOffset
+	}
+	return 0
+}
+
 type CommitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See TransactRequest. Each attempt of a transaction needs an id of its own.
@@ -250,16 +392,18 @@ type CommitRequest struct {
 	// The version of all reads. Set it only with `ranges`.
 	ReadVersion uint64 `protobuf:"varint,2,opt,name=read_version,json=readVersion,proto3" json:"read_version,omitempty"`
 	// The `ranges` of their results, unchanged.
-	Ranges        []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
-	Writes        []*Write     `protobuf:"bytes,4,rep,name=writes,proto3" json:"writes,omitempty"`
-	Appends       []*Event     `protobuf:"bytes,15,rep,name=appends,proto3" json:"appends,omitempty"`
+	Ranges []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	Writes []*Write     `protobuf:"bytes,4,rep,name=writes,proto3" json:"writes,omitempty"`
+	// From the response to the transaction's previous attempt.
+	RetryToken    string   `protobuf:"bytes,5,opt,name=retry_token,json=retryToken,proto3" json:"retry_token,omitempty"`
+	Appends       []*Event `protobuf:"bytes,15,rep,name=appends,proto3" json:"appends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[3]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +415,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[3]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +428,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{3}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CommitRequest) GetRequestId() string {
@@ -315,6 +459,13 @@ func (x *CommitRequest) GetWrites() []*Write {
 	return nil
 }
 
+func (x *CommitRequest) GetRetryToken() string {
+	if x != nil {
+		return x.RetryToken
+	}
+	return ""
+}
+
 func (x *CommitRequest) GetAppends() []*Event {
 	if x != nil {
 		return x.Appends
@@ -340,7 +491,7 @@ type TransactRequest struct {
 
 func (x *TransactRequest) Reset() {
 	*x = TransactRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[4]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -352,7 +503,7 @@ func (x *TransactRequest) String() string {
 func (*TransactRequest) ProtoMessage() {}
 
 func (x *TransactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[4]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -365,7 +516,7 @@ func (x *TransactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactRequest.ProtoReflect.Descriptor instead.
 func (*TransactRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{4}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TransactRequest) GetRequestId() string {
@@ -407,9 +558,9 @@ type WriteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if a condition of Transact did not hold, or if Commit must be tried again from its reads.
 	Committed bool `protobuf:"varint,1,opt,name=committed,proto3" json:"committed,omitempty"`
-	// The commit version, or the read version if nothing was stored.
+	// The commit version, or the read version if a condition did not hold or nothing was stored.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// The position of each row that was written.
+	// The position of each row that was written. A Transact with only one `add` has neither this nor offsets.
 	Position string `protobuf:"bytes,3,opt,name=position,proto3" json:"position,omitempty"`
 	// An earlier call with this id has decided the outcome.
 	IsRepeat bool `protobuf:"varint,4,opt,name=is_repeat,json=isRepeat,proto3" json:"is_repeat,omitempty"`
@@ -420,14 +571,20 @@ type WriteResponse struct {
 	// One for each query of Transact.
 	Results []*QueryResult `protobuf:"bytes,7,rep,name=results,proto3" json:"results,omitempty"`
 	// Why Commit did not commit, for people.
-	Reason        string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Set if Commit did not commit. Send it with the next attempt, so that faster writers give that a turn.
+	RetryToken string `protobuf:"bytes,9,opt,name=retry_token,json=retryToken,proto3" json:"retry_token,omitempty"`
+	// For each write with `add`, the value after it.
+	Sums []int64 `protobuf:"varint,10,rep,packed,name=sums,proto3" json:"sums,omitempty"`
+	// For each delete of a range, the number of its rows.
+	DeletedCounts []uint32 `protobuf:"varint,11,rep,packed,name=deleted_counts,json=deletedCounts,proto3" json:"deleted_counts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[5]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +596,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[5]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +609,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{5}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WriteResponse) GetCommitted() bool {
@@ -511,6 +668,27 @@ func (x *WriteResponse) GetReason() string {
 	return ""
 }
 
+func (x *WriteResponse) GetRetryToken() string {
+	if x != nil {
+		return x.RetryToken
+	}
+	return ""
+}
+
+func (x *WriteResponse) GetSums() []int64 {
+	if x != nil {
+		return x.Sums
+	}
+	return nil
+}
+
+func (x *WriteResponse) GetDeletedCounts() []uint32 {
+	if x != nil {
+		return x.DeletedCounts
+	}
+	return nil
+}
+
 // One key, a prefix, a range, or a range within a prefix. Without any of them, the whole table.
 type Query struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -531,7 +709,7 @@ type Query struct {
 
 func (x *Query) Reset() {
 	*x = Query{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[6]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -543,7 +721,7 @@ func (x *Query) String() string {
 func (*Query) ProtoMessage() {}
 
 func (x *Query) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[6]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -556,7 +734,7 @@ func (x *Query) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Query.ProtoReflect.Descriptor instead.
 func (*Query) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{6}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Query) GetTable() string {
@@ -621,7 +799,7 @@ type QueryResult struct {
 
 func (x *QueryResult) Reset() {
 	*x = QueryResult{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +811,7 @@ func (x *QueryResult) String() string {
 func (*QueryResult) ProtoMessage() {}
 
 func (x *QueryResult) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +824,7 @@ func (x *QueryResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResult.ProtoReflect.Descriptor instead.
 func (*QueryResult) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{7}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *QueryResult) GetRows() []*Row {
@@ -682,7 +860,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +872,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +885,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{8}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Row) GetKey() []byte {
@@ -746,7 +924,7 @@ type ReadRange struct {
 
 func (x *ReadRange) Reset() {
 	*x = ReadRange{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +936,7 @@ func (x *ReadRange) String() string {
 func (*ReadRange) ProtoMessage() {}
 
 func (x *ReadRange) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +949,7 @@ func (x *ReadRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRange.ProtoReflect.Descriptor instead.
 func (*ReadRange) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{9}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReadRange) GetTable() string {
@@ -817,6 +995,7 @@ func (x *ReadRange) GetRowCount() uint64 {
 }
 
 // A test of one key, or that a prefix or range has no rows. Set one of `equals`, `position` and `exists`.
+// Or a test of where a stream ends: set only `stream` and `next_offset`.
 type Condition struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Table  string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -829,14 +1008,17 @@ type Condition struct {
 	// The key's row has this position.
 	Position *string `protobuf:"bytes,7,opt,name=position,proto3,oneof" json:"position,omitempty"`
 	// Whether the key, prefix or range has a row.
-	Exists        *bool `protobuf:"varint,8,opt,name=exists,proto3,oneof" json:"exists,omitempty"`
+	Exists *bool  `protobuf:"varint,8,opt,name=exists,proto3,oneof" json:"exists,omitempty"`
+	Stream string `protobuf:"bytes,9,opt,name=stream,proto3" json:"stream,omitempty"`
+	// The offset that the stream's next record gets; 0 if it never had one.
+	NextOffset    *uint64 `protobuf:"varint,10,opt,name=next_offset,json=nextOffset,proto3,oneof" json:"next_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +1030,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +1043,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{10}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Condition) GetTable() string {
@@ -920,20 +1102,44 @@ func (x *Condition) GetExists() bool {
 	return false
 }
 
-// Set `key`, and either `value` or `delete`.
+func (x *Condition) GetStream() string {
+	if x != nil {
+		return x.Stream
+	}
+	return ""
+}
+
+func (x *Condition) GetNextOffset() uint64 {
+	if x != nil && x.NextOffset != nil {
+		return *x.NextOffset
+	}
+	return 0
+}
+
+// Set `key`, and one of `value`, `add` and `delete`. Or set `delete` with a prefix or range, as in a query;
+// that precedes the other writes of the request.
 type Write struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Table         string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3,oneof" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
-	Delete        bool                   `protobuf:"varint,4,opt,name=delete,proto3" json:"delete,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Table  string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	Key    []byte                 `protobuf:"bytes,2,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	Value  []byte                 `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
+	Delete bool                   `protobuf:"varint,4,opt,name=delete,proto3" json:"delete,omitempty"`
+	// Adds to the value, which is a signed 64-bit integer in decimal. A missing row counts as 0.
+	Add *int64 `protobuf:"varint,5,opt,name=add,proto3,oneof" json:"add,omitempty"`
+	// With `value`: the row is deleted this long after the commit, unless it is written again first.
+	TtlMs  *uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	Prefix []byte  `protobuf:"bytes,7,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	Begin  []byte  `protobuf:"bytes,8,opt,name=begin,proto3,oneof" json:"begin,omitempty"`
+	End    []byte  `protobuf:"bytes,9,opt,name=end,proto3,oneof" json:"end,omitempty"`
+	// Deletes only so many of the range's first rows.
+	Limit         *uint32 `protobuf:"varint,10,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Write) Reset() {
 	*x = Write{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1151,7 @@ func (x *Write) String() string {
 func (*Write) ProtoMessage() {}
 
 func (x *Write) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1164,7 @@ func (x *Write) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Write.ProtoReflect.Descriptor instead.
 func (*Write) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{11}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Write) GetTable() string {
@@ -989,6 +1195,48 @@ func (x *Write) GetDelete() bool {
 	return false
 }
 
+func (x *Write) GetAdd() int64 {
+	if x != nil && x.Add != nil {
+		return *x.Add
+	}
+	return 0
+}
+
+func (x *Write) GetTtlMs() uint64 {
+	if x != nil && x.TtlMs != nil {
+		return *x.TtlMs
+	}
+	return 0
+}
+
+func (x *Write) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *Write) GetBegin() []byte {
+	if x != nil {
+		return x.Begin
+	}
+	return nil
+}
+
+func (x *Write) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Write) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
 // A record for a stream that is not a table: a put with a key, and otherwise an append.
 type Event struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1006,7 +1254,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1266,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1279,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{12}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Event) GetStream() string {
@@ -1086,7 +1334,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1346,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1359,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{13}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Header) GetName() []byte {
@@ -1138,7 +1386,7 @@ type StreamOffset struct {
 
 func (x *StreamOffset) Reset() {
 	*x = StreamOffset{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1398,7 @@ func (x *StreamOffset) String() string {
 func (*StreamOffset) ProtoMessage() {}
 
 func (x *StreamOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1411,7 @@ func (x *StreamOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOffset.ProtoReflect.Descriptor instead.
 func (*StreamOffset) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{14}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamOffset) GetStream() string {
@@ -1204,13 +1452,17 @@ type PullRequest struct {
 	SkipDeletedThrough uint64 `protobuf:"varint,9,opt,name=skip_deleted_through,json=skipDeletedThrough,proto3" json:"skip_deleted_through,omitempty"`
 	// With `prefix`: the deletion of a stream is an error only if the pull would miss its records.
 	ContinueAfterDeletions bool `protobuf:"varint,10,opt,name=continue_after_deletions,json=continueAfterDeletions,proto3" json:"continue_after_deletions,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// Delivers only the records with this key, or only those whose keys start with this. A table's
+	// truncation is always delivered.
+	Key           []byte `protobuf:"bytes,11,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	KeyPrefix     []byte `protobuf:"bytes,12,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1222,7 +1474,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1235,7 +1487,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{15}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PullRequest) GetStreams() []string {
@@ -1308,6 +1560,20 @@ func (x *PullRequest) GetContinueAfterDeletions() bool {
 	return false
 }
 
+func (x *PullRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *PullRequest) GetKeyPrefix() []byte {
+	if x != nil {
+		return x.KeyPrefix
+	}
+	return nil
+}
+
 // One version, or a part of it. The first response has no records: it gives the start and the streams.
 type PullResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1342,7 +1608,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1620,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1633,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{16}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PullResponse) GetVersion() uint64 {
@@ -1464,7 +1730,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1476,7 +1742,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1489,7 +1755,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{17}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Record) GetStream() string {
@@ -1562,7 +1828,7 @@ type AdvanceCursorRequest struct {
 
 func (x *AdvanceCursorRequest) Reset() {
 	*x = AdvanceCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +1840,7 @@ func (x *AdvanceCursorRequest) String() string {
 func (*AdvanceCursorRequest) ProtoMessage() {}
 
 func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +1853,7 @@ func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceCursorRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{18}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdvanceCursorRequest) GetConsumer() string {
@@ -1630,7 +1896,7 @@ type DeleteCursorRequest struct {
 
 func (x *DeleteCursorRequest) Reset() {
 	*x = DeleteCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1642,7 +1908,7 @@ func (x *DeleteCursorRequest) String() string {
 func (*DeleteCursorRequest) ProtoMessage() {}
 
 func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1655,7 +1921,7 @@ func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCursorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{19}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteCursorRequest) GetConsumer() string {
@@ -1689,7 +1955,7 @@ type CreateStreamRequest struct {
 
 func (x *CreateStreamRequest) Reset() {
 	*x = CreateStreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1967,7 @@ func (x *CreateStreamRequest) String() string {
 func (*CreateStreamRequest) ProtoMessage() {}
 
 func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1980,7 @@ func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateStreamRequest.ProtoReflect.Descriptor instead.
 func (*CreateStreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CreateStreamRequest) GetName() string {
@@ -1746,7 +2012,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +2024,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +2037,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetRetentionRequest) GetName() string {
@@ -1818,7 +2084,7 @@ type StreamRequest struct {
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +2096,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +2109,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamRequest) GetName() string {
@@ -1864,7 +2130,7 @@ type Stream struct {
 
 func (x *Stream) Reset() {
 	*x = Stream{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +2142,7 @@ func (x *Stream) String() string {
 func (*Stream) ProtoMessage() {}
 
 func (x *Stream) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +2155,7 @@ func (x *Stream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stream.ProtoReflect.Descriptor instead.
 func (*Stream) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Stream) GetName() string {
@@ -1919,13 +2185,14 @@ type DescribeStreamResponse struct {
 	FirstOffset   uint64                 `protobuf:"varint,2,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
 	NextOffset    uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
 	Cursors       []*Cursor              `protobuf:"bytes,4,rep,name=cursors,proto3" json:"cursors,omitempty"`
+	Retention     *Retention             `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DescribeStreamResponse) Reset() {
 	*x = DescribeStreamResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2204,7 @@ func (x *DescribeStreamResponse) String() string {
 func (*DescribeStreamResponse) ProtoMessage() {}
 
 func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2217,7 @@ func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeStreamResponse.ProtoReflect.Descriptor instead.
 func (*DescribeStreamResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DescribeStreamResponse) GetStream() *Stream {
@@ -1981,6 +2248,82 @@ func (x *DescribeStreamResponse) GetCursors() []*Cursor {
 	return nil
 }
 
+func (x *DescribeStreamResponse) GetRetention() *Retention {
+	if x != nil {
+		return x.Retention
+	}
+	return nil
+}
+
+// As in SetRetentionRequest. The CLI and Kafka clients can set both limits.
+type Retention struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AgeMs         *uint64                `protobuf:"varint,1,opt,name=age_ms,json=ageMs,proto3,oneof" json:"age_ms,omitempty"`
+	SizeBytes     *uint64                `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	Forever       bool                   `protobuf:"varint,3,opt,name=forever,proto3" json:"forever,omitempty"`
+	UntilConsumed bool                   `protobuf:"varint,4,opt,name=until_consumed,json=untilConsumed,proto3" json:"until_consumed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Retention) Reset() {
+	*x = Retention{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Retention) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Retention) ProtoMessage() {}
+
+func (x *Retention) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Retention.ProtoReflect.Descriptor instead.
+func (*Retention) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Retention) GetAgeMs() uint64 {
+	if x != nil && x.AgeMs != nil {
+		return *x.AgeMs
+	}
+	return 0
+}
+
+func (x *Retention) GetSizeBytes() uint64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
+}
+
+func (x *Retention) GetForever() bool {
+	if x != nil {
+		return x.Forever
+	}
+	return false
+}
+
+func (x *Retention) GetUntilConsumed() bool {
+	if x != nil {
+		return x.UntilConsumed
+	}
+	return false
+}
+
 type Cursor struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Consumer      string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
@@ -1991,7 +2334,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2346,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2359,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Cursor) GetConsumer() string {
@@ -2044,7 +2387,7 @@ type ListStreamsRequest struct {
 
 func (x *ListStreamsRequest) Reset() {
 	*x = ListStreamsRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2399,7 @@ func (x *ListStreamsRequest) String() string {
 func (*ListStreamsRequest) ProtoMessage() {}
 
 func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2412,7 @@ func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsRequest.ProtoReflect.Descriptor instead.
 func (*ListStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListStreamsRequest) GetPrefix() string {
@@ -2097,7 +2440,7 @@ type ListStreamsResponse struct {
 
 func (x *ListStreamsResponse) Reset() {
 	*x = ListStreamsResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2452,7 @@ func (x *ListStreamsResponse) String() string {
 func (*ListStreamsResponse) ProtoMessage() {}
 
 func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2465,7 @@ func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsResponse.ProtoReflect.Descriptor instead.
 func (*ListStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListStreamsResponse) GetStreams() []*Stream {
@@ -2147,7 +2490,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2502,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2515,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{31}
 }
 
 var File_millrace_v1_millrace_proto protoreflect.FileDescriptor
@@ -2192,13 +2535,28 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\b_version\"\\\n" +
 	"\fReadResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x122\n" +
-	"\aresults\x18\x02 \x03(\v2\x18.millrace.v1.QueryResultR\aresults\"\xdb\x01\n" +
+	"\aresults\x18\x02 \x03(\v2\x18.millrace.v1.QueryResultR\aresults\"\x92\x01\n" +
+	"\x11ReadStreamRequest\x12\x16\n" +
+	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x1b\n" +
+	"\x06offset\x18\x02 \x01(\x04H\x00R\x06offset\x88\x01\x01\x12\x19\n" +
+	"\x05limit\x18\x03 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x18\n" +
+	"\areverse\x18\x04 \x01(\bR\areverseB\t\n" +
+	"\a_offsetB\b\n" +
+	"\x06_limit\"\x9b\x01\n" +
+	"\x12ReadStreamResponse\x12-\n" +
+	"\arecords\x18\x01 \x03(\v2\x13.millrace.v1.RecordR\arecords\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12!\n" +
+	"\ffirst_offset\x18\x03 \x01(\x04R\vfirstOffset\x12\x1f\n" +
+	"\vnext_offset\x18\x04 \x01(\x04R\n" +
+	"nextOffset\"\xfc\x01\n" +
 	"\rCommitRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12!\n" +
 	"\fread_version\x18\x02 \x01(\x04R\vreadVersion\x12.\n" +
 	"\x06ranges\x18\x03 \x03(\v2\x16.millrace.v1.ReadRangeR\x06ranges\x12*\n" +
-	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12,\n" +
+	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12\x1f\n" +
+	"\vretry_token\x18\x05 \x01(\tR\n" +
+	"retryToken\x12,\n" +
 	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\xec\x01\n" +
 	"\x0fTransactRequest\x12\x1d\n" +
 	"\n" +
@@ -2208,7 +2566,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"conditions\x12(\n" +
 	"\x05reads\x18\x03 \x03(\v2\x12.millrace.v1.QueryR\x05reads\x12*\n" +
 	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12,\n" +
-	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\xae\x02\n" +
+	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\x8a\x03\n" +
 	"\rWriteResponse\x12\x1c\n" +
 	"\tcommitted\x18\x01 \x01(\bR\tcommitted\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1a\n" +
@@ -2217,7 +2575,12 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\aoffsets\x18\x05 \x03(\v2\x19.millrace.v1.StreamOffsetR\aoffsets\x12+\n" +
 	"\x11failed_conditions\x18\x06 \x03(\rR\x10failedConditions\x122\n" +
 	"\aresults\x18\a \x03(\v2\x18.millrace.v1.QueryResultR\aresults\x12\x16\n" +
-	"\x06reason\x18\b \x01(\tR\x06reason\"\xe7\x01\n" +
+	"\x06reason\x18\b \x01(\tR\x06reason\x12\x1f\n" +
+	"\vretry_token\x18\t \x01(\tR\n" +
+	"retryToken\x12\x12\n" +
+	"\x04sums\x18\n" +
+	" \x03(\x03R\x04sums\x12%\n" +
+	"\x0edeleted_counts\x18\v \x03(\rR\rdeletedCounts\"\xe7\x01\n" +
 	"\x05Query\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
@@ -2248,7 +2611,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\trow_count\x18\x06 \x01(\x04R\browCountB\x06\n" +
 	"\x04_keyB\b\n" +
 	"\x06_beginB\x06\n" +
-	"\x04_end\"\xaa\x02\n" +
+	"\x04_end\"\xf8\x02\n" +
 	"\tCondition\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
@@ -2257,21 +2620,39 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\fH\x03R\x03end\x88\x01\x01\x12\x1b\n" +
 	"\x06equals\x18\x06 \x01(\fH\x04R\x06equals\x88\x01\x01\x12\x1f\n" +
 	"\bposition\x18\a \x01(\tH\x05R\bposition\x88\x01\x01\x12\x1b\n" +
-	"\x06exists\x18\b \x01(\bH\x06R\x06exists\x88\x01\x01B\x06\n" +
+	"\x06exists\x18\b \x01(\bH\x06R\x06exists\x88\x01\x01\x12\x16\n" +
+	"\x06stream\x18\t \x01(\tR\x06stream\x12$\n" +
+	"\vnext_offset\x18\n" +
+	" \x01(\x04H\aR\n" +
+	"nextOffset\x88\x01\x01B\x06\n" +
 	"\x04_keyB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_beginB\x06\n" +
 	"\x04_endB\t\n" +
 	"\a_equalsB\v\n" +
 	"\t_positionB\t\n" +
-	"\a_exists\"y\n" +
+	"\a_existsB\x0e\n" +
+	"\f_next_offset\"\xd0\x02\n" +
 	"\x05Write\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x19\n" +
 	"\x05value\x18\x03 \x01(\fH\x01R\x05value\x88\x01\x01\x12\x16\n" +
-	"\x06delete\x18\x04 \x01(\bR\x06deleteB\x06\n" +
+	"\x06delete\x18\x04 \x01(\bR\x06delete\x12\x15\n" +
+	"\x03add\x18\x05 \x01(\x03H\x02R\x03add\x88\x01\x01\x12\x1a\n" +
+	"\x06ttl_ms\x18\x06 \x01(\x04H\x03R\x05ttlMs\x88\x01\x01\x12\x1b\n" +
+	"\x06prefix\x18\a \x01(\fH\x04R\x06prefix\x88\x01\x01\x12\x19\n" +
+	"\x05begin\x18\b \x01(\fH\x05R\x05begin\x88\x01\x01\x12\x15\n" +
+	"\x03end\x18\t \x01(\fH\x06R\x03end\x88\x01\x01\x12\x19\n" +
+	"\x05limit\x18\n" +
+	" \x01(\rH\aR\x05limit\x88\x01\x01B\x06\n" +
 	"\x04_keyB\b\n" +
-	"\x06_value\"\xd6\x01\n" +
+	"\x06_valueB\x06\n" +
+	"\x04_addB\t\n" +
+	"\a_ttl_msB\t\n" +
+	"\a_prefixB\b\n" +
+	"\x06_beginB\x06\n" +
+	"\x04_endB\b\n" +
+	"\x06_limit\"\xd6\x01\n" +
 	"\x05Event\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -2286,7 +2667,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\x88\x03\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xda\x03\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -2298,10 +2679,15 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\fwatermark_ms\x18\b \x01(\rH\x02R\vwatermarkMs\x88\x01\x01\x120\n" +
 	"\x14skip_deleted_through\x18\t \x01(\x04R\x12skipDeletedThrough\x128\n" +
 	"\x18continue_after_deletions\x18\n" +
-	" \x01(\bR\x16continueAfterDeletionsB\t\n" +
+	" \x01(\bR\x16continueAfterDeletions\x12\x15\n" +
+	"\x03key\x18\v \x01(\fH\x03R\x03key\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01B\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
-	"\r_watermark_ms\"\x9a\x03\n" +
+	"\r_watermark_msB\x06\n" +
+	"\x04_keyB\r\n" +
+	"\v_key_prefix\"\x9a\x03\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -2354,13 +2740,22 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06Stream\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x19\n" +
-	"\bis_table\x18\x03 \x01(\bR\aisTable\"\xb8\x01\n" +
+	"\bis_table\x18\x03 \x01(\bR\aisTable\"\xee\x01\n" +
 	"\x16DescribeStreamResponse\x12+\n" +
 	"\x06stream\x18\x01 \x01(\v2\x13.millrace.v1.StreamR\x06stream\x12!\n" +
 	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +
 	"\vnext_offset\x18\x03 \x01(\x04R\n" +
 	"nextOffset\x12-\n" +
-	"\acursors\x18\x04 \x03(\v2\x13.millrace.v1.CursorR\acursors\">\n" +
+	"\acursors\x18\x04 \x03(\v2\x13.millrace.v1.CursorR\acursors\x124\n" +
+	"\tretention\x18\x05 \x01(\v2\x16.millrace.v1.RetentionR\tretention\"\xa6\x01\n" +
+	"\tRetention\x12\x1a\n" +
+	"\x06age_ms\x18\x01 \x01(\x04H\x00R\x05ageMs\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01\x12\x18\n" +
+	"\aforever\x18\x03 \x01(\bR\aforever\x12%\n" +
+	"\x0euntil_consumed\x18\x04 \x01(\bR\runtilConsumedB\t\n" +
+	"\a_age_msB\r\n" +
+	"\v_size_bytes\">\n" +
 	"\x06Cursor\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"B\n" +
@@ -2376,10 +2771,12 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\tOP_APPEND\x10\x01\x12\n" +
 	"\n" +
 	"\x06OP_PUT\x10\x02\x12\r\n" +
-	"\tOP_DELETE\x10\x032\xd0\x06\n" +
+	"\tOP_DELETE\x10\x032\x9f\a\n" +
 	"\bMillrace\x12@\n" +
 	"\x06Append\x12\x1a.millrace.v1.AppendRequest\x1a\x1a.millrace.v1.WriteResponse\x12;\n" +
-	"\x04Read\x12\x18.millrace.v1.ReadRequest\x1a\x19.millrace.v1.ReadResponse\x12@\n" +
+	"\x04Read\x12\x18.millrace.v1.ReadRequest\x1a\x19.millrace.v1.ReadResponse\x12M\n" +
+	"\n" +
+	"ReadStream\x12\x1e.millrace.v1.ReadStreamRequest\x1a\x1f.millrace.v1.ReadStreamResponse\x12@\n" +
 	"\x06Commit\x12\x1a.millrace.v1.CommitRequest\x1a\x1a.millrace.v1.WriteResponse\x12D\n" +
 	"\bTransact\x12\x1c.millrace.v1.TransactRequest\x1a\x1a.millrace.v1.WriteResponse\x12=\n" +
 	"\x04Pull\x12\x18.millrace.v1.PullRequest\x1a\x19.millrace.v1.PullResponse0\x01\x12F\n" +
@@ -2405,92 +2802,99 @@ func file_millrace_v1_millrace_proto_rawDescGZIP() []byte {
 }
 
 var file_millrace_v1_millrace_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_millrace_v1_millrace_proto_goTypes = []any{
 	(Op)(0),                        // 0: millrace.v1.Op
 	(*AppendRequest)(nil),          // 1: millrace.v1.AppendRequest
 	(*ReadRequest)(nil),            // 2: millrace.v1.ReadRequest
 	(*ReadResponse)(nil),           // 3: millrace.v1.ReadResponse
-	(*CommitRequest)(nil),          // 4: millrace.v1.CommitRequest
-	(*TransactRequest)(nil),        // 5: millrace.v1.TransactRequest
-	(*WriteResponse)(nil),          // 6: millrace.v1.WriteResponse
-	(*Query)(nil),                  // 7: millrace.v1.Query
-	(*QueryResult)(nil),            // 8: millrace.v1.QueryResult
-	(*Row)(nil),                    // 9: millrace.v1.Row
-	(*ReadRange)(nil),              // 10: millrace.v1.ReadRange
-	(*Condition)(nil),              // 11: millrace.v1.Condition
-	(*Write)(nil),                  // 12: millrace.v1.Write
-	(*Event)(nil),                  // 13: millrace.v1.Event
-	(*Header)(nil),                 // 14: millrace.v1.Header
-	(*StreamOffset)(nil),           // 15: millrace.v1.StreamOffset
-	(*PullRequest)(nil),            // 16: millrace.v1.PullRequest
-	(*PullResponse)(nil),           // 17: millrace.v1.PullResponse
-	(*Record)(nil),                 // 18: millrace.v1.Record
-	(*AdvanceCursorRequest)(nil),   // 19: millrace.v1.AdvanceCursorRequest
-	(*DeleteCursorRequest)(nil),    // 20: millrace.v1.DeleteCursorRequest
-	(*CreateStreamRequest)(nil),    // 21: millrace.v1.CreateStreamRequest
-	(*SetRetentionRequest)(nil),    // 22: millrace.v1.SetRetentionRequest
-	(*StreamRequest)(nil),          // 23: millrace.v1.StreamRequest
-	(*Stream)(nil),                 // 24: millrace.v1.Stream
-	(*DescribeStreamResponse)(nil), // 25: millrace.v1.DescribeStreamResponse
-	(*Cursor)(nil),                 // 26: millrace.v1.Cursor
-	(*ListStreamsRequest)(nil),     // 27: millrace.v1.ListStreamsRequest
-	(*ListStreamsResponse)(nil),    // 28: millrace.v1.ListStreamsResponse
-	(*Empty)(nil),                  // 29: millrace.v1.Empty
+	(*ReadStreamRequest)(nil),      // 4: millrace.v1.ReadStreamRequest
+	(*ReadStreamResponse)(nil),     // 5: millrace.v1.ReadStreamResponse
+	(*CommitRequest)(nil),          // 6: millrace.v1.CommitRequest
+	(*TransactRequest)(nil),        // 7: millrace.v1.TransactRequest
+	(*WriteResponse)(nil),          // 8: millrace.v1.WriteResponse
+	(*Query)(nil),                  // 9: millrace.v1.Query
+	(*QueryResult)(nil),            // 10: millrace.v1.QueryResult
+	(*Row)(nil),                    // 11: millrace.v1.Row
+	(*ReadRange)(nil),              // 12: millrace.v1.ReadRange
+	(*Condition)(nil),              // 13: millrace.v1.Condition
+	(*Write)(nil),                  // 14: millrace.v1.Write
+	(*Event)(nil),                  // 15: millrace.v1.Event
+	(*Header)(nil),                 // 16: millrace.v1.Header
+	(*StreamOffset)(nil),           // 17: millrace.v1.StreamOffset
+	(*PullRequest)(nil),            // 18: millrace.v1.PullRequest
+	(*PullResponse)(nil),           // 19: millrace.v1.PullResponse
+	(*Record)(nil),                 // 20: millrace.v1.Record
+	(*AdvanceCursorRequest)(nil),   // 21: millrace.v1.AdvanceCursorRequest
+	(*DeleteCursorRequest)(nil),    // 22: millrace.v1.DeleteCursorRequest
+	(*CreateStreamRequest)(nil),    // 23: millrace.v1.CreateStreamRequest
+	(*SetRetentionRequest)(nil),    // 24: millrace.v1.SetRetentionRequest
+	(*StreamRequest)(nil),          // 25: millrace.v1.StreamRequest
+	(*Stream)(nil),                 // 26: millrace.v1.Stream
+	(*DescribeStreamResponse)(nil), // 27: millrace.v1.DescribeStreamResponse
+	(*Retention)(nil),              // 28: millrace.v1.Retention
+	(*Cursor)(nil),                 // 29: millrace.v1.Cursor
+	(*ListStreamsRequest)(nil),     // 30: millrace.v1.ListStreamsRequest
+	(*ListStreamsResponse)(nil),    // 31: millrace.v1.ListStreamsResponse
+	(*Empty)(nil),                  // 32: millrace.v1.Empty
 }
 var file_millrace_v1_millrace_proto_depIdxs = []int32{
-	13, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
-	7,  // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
-	10, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
-	8,  // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
-	10, // 4: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
-	12, // 5: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
-	13, // 6: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
-	11, // 7: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
-	7,  // 8: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
-	12, // 9: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
-	13, // 10: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
-	15, // 11: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
-	8,  // 12: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
-	9,  // 13: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
-	10, // 14: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
-	14, // 15: millrace.v1.Event.headers:type_name -> millrace.v1.Header
-	18, // 16: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
-	24, // 17: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
-	0,  // 18: millrace.v1.Record.op:type_name -> millrace.v1.Op
-	14, // 19: millrace.v1.Record.headers:type_name -> millrace.v1.Header
-	24, // 20: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
-	26, // 21: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
-	24, // 22: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
-	1,  // 23: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
-	2,  // 24: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
-	4,  // 25: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
-	5,  // 26: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
-	16, // 27: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
-	19, // 28: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
-	20, // 29: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
-	21, // 30: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
-	22, // 31: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
-	23, // 32: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
-	27, // 33: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
-	23, // 34: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
-	6,  // 35: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
-	3,  // 36: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
-	6,  // 37: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
-	6,  // 38: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
-	17, // 39: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
-	29, // 40: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
-	29, // 41: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
-	24, // 42: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
-	29, // 43: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
-	25, // 44: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
-	28, // 45: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
-	29, // 46: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
-	35, // [35:47] is the sub-list for method output_type
-	23, // [23:35] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	15, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
+	9,  // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
+	12, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
+	10, // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
+	20, // 4: millrace.v1.ReadStreamResponse.records:type_name -> millrace.v1.Record
+	12, // 5: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
+	14, // 6: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
+	15, // 7: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
+	13, // 8: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
+	9,  // 9: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
+	14, // 10: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
+	15, // 11: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
+	17, // 12: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
+	10, // 13: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
+	11, // 14: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
+	12, // 15: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
+	16, // 16: millrace.v1.Event.headers:type_name -> millrace.v1.Header
+	20, // 17: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
+	26, // 18: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
+	0,  // 19: millrace.v1.Record.op:type_name -> millrace.v1.Op
+	16, // 20: millrace.v1.Record.headers:type_name -> millrace.v1.Header
+	26, // 21: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
+	29, // 22: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
+	28, // 23: millrace.v1.DescribeStreamResponse.retention:type_name -> millrace.v1.Retention
+	26, // 24: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
+	1,  // 25: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
+	2,  // 26: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
+	4,  // 27: millrace.v1.Millrace.ReadStream:input_type -> millrace.v1.ReadStreamRequest
+	6,  // 28: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
+	7,  // 29: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
+	18, // 30: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
+	21, // 31: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
+	22, // 32: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
+	23, // 33: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
+	24, // 34: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
+	25, // 35: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
+	30, // 36: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
+	25, // 37: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
+	8,  // 38: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
+	3,  // 39: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
+	5,  // 40: millrace.v1.Millrace.ReadStream:output_type -> millrace.v1.ReadStreamResponse
+	8,  // 41: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
+	8,  // 42: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
+	19, // 43: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
+	32, // 44: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
+	32, // 45: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
+	26, // 46: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
+	32, // 47: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
+	27, // 48: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
+	31, // 49: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
+	32, // 50: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
+	38, // [38:51] is the sub-list for method output_type
+	25, // [25:38] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_millrace_v1_millrace_proto_init() }
@@ -2499,24 +2903,26 @@ func file_millrace_v1_millrace_proto_init() {
 		return
 	}
 	file_millrace_v1_millrace_proto_msgTypes[1].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[6].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[9].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[10].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[3].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[8].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[11].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[12].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[15].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[16].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[13].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[14].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[17].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[18].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[19].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[20].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[21].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[23].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_millrace_v1_millrace_proto_rawDesc), len(file_millrace_v1_millrace_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

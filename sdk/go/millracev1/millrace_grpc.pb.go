@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Millrace_Append_FullMethodName         = "/millrace.v1.Millrace/Append"
 	Millrace_Read_FullMethodName           = "/millrace.v1.Millrace/Read"
+	Millrace_ReadStream_FullMethodName     = "/millrace.v1.Millrace/ReadStream"
 	Millrace_Commit_FullMethodName         = "/millrace.v1.Millrace/Commit"
 	Millrace_Transact_FullMethodName       = "/millrace.v1.Millrace/Transact"
 	Millrace_Pull_FullMethodName           = "/millrace.v1.Millrace/Pull"
@@ -44,6 +45,8 @@ type MillraceClient interface {
 	Append(ctx context.Context, in *AppendRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Reads rows of several tables at one version.
 	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (*ReadResponse, error)
+	// Reads a page of one stream by offset, forwards or backwards.
+	ReadStream(ctx context.Context, in *ReadStreamRequest, opts ...grpc.CallOption) (*ReadStreamResponse, error)
 	// Writes, if nothing that earlier calls of Read returned has changed.
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Checks conditions, reads and writes in one round trip. The node retries conflicts.
@@ -58,7 +61,7 @@ type MillraceClient interface {
 	CreateStream(ctx context.Context, in *CreateStreamRequest, opts ...grpc.CallOption) (*Stream, error)
 	// Sets how long a stream keeps its records, or a table its rows.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*Empty, error)
-	// Returns a stream's offsets and cursors.
+	// Returns a stream's offsets, cursors and retention.
 	DescribeStream(ctx context.Context, in *StreamRequest, opts ...grpc.CallOption) (*DescribeStreamResponse, error)
 	// Lists the streams and tables that the caller may see, by name.
 	ListStreams(ctx context.Context, in *ListStreamsRequest, opts ...grpc.CallOption) (*ListStreamsResponse, error)
@@ -88,6 +91,16 @@ func (c *millraceClient) Read(ctx context.Context, in *ReadRequest, opts ...grpc
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReadResponse)
 	err := c.cc.Invoke(ctx, Millrace_Read_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *millraceClient) ReadStream(ctx context.Context, in *ReadStreamRequest, opts ...grpc.CallOption) (*ReadStreamResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadStreamResponse)
+	err := c.cc.Invoke(ctx, Millrace_ReadStream_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -213,6 +226,8 @@ type MillraceServer interface {
 	Append(context.Context, *AppendRequest) (*WriteResponse, error)
 	// Reads rows of several tables at one version.
 	Read(context.Context, *ReadRequest) (*ReadResponse, error)
+	// Reads a page of one stream by offset, forwards or backwards.
+	ReadStream(context.Context, *ReadStreamRequest) (*ReadStreamResponse, error)
 	// Writes, if nothing that earlier calls of Read returned has changed.
 	Commit(context.Context, *CommitRequest) (*WriteResponse, error)
 	// Checks conditions, reads and writes in one round trip. The node retries conflicts.
@@ -227,7 +242,7 @@ type MillraceServer interface {
 	CreateStream(context.Context, *CreateStreamRequest) (*Stream, error)
 	// Sets how long a stream keeps its records, or a table its rows.
 	SetRetention(context.Context, *SetRetentionRequest) (*Empty, error)
-	// Returns a stream's offsets and cursors.
+	// Returns a stream's offsets, cursors and retention.
 	DescribeStream(context.Context, *StreamRequest) (*DescribeStreamResponse, error)
 	// Lists the streams and tables that the caller may see, by name.
 	ListStreams(context.Context, *ListStreamsRequest) (*ListStreamsResponse, error)
@@ -248,6 +263,9 @@ func (UnimplementedMillraceServer) Append(context.Context, *AppendRequest) (*Wri
 }
 func (UnimplementedMillraceServer) Read(context.Context, *ReadRequest) (*ReadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
+}
+func (UnimplementedMillraceServer) ReadStream(context.Context, *ReadStreamRequest) (*ReadStreamResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadStream not implemented")
 }
 func (UnimplementedMillraceServer) Commit(context.Context, *CommitRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Commit not implemented")
@@ -332,6 +350,24 @@ func _Millrace_Read_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MillraceServer).Read(ctx, req.(*ReadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Millrace_ReadStream_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadStreamRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MillraceServer).ReadStream(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Millrace_ReadStream_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MillraceServer).ReadStream(ctx, req.(*ReadStreamRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -523,6 +559,10 @@ var Millrace_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Read",
 			Handler:    _Millrace_Read_Handler,
+		},
+		{
+			MethodName: "ReadStream",
+			Handler:    _Millrace_ReadStream_Handler,
 		},
 		{
 			MethodName: "Commit",

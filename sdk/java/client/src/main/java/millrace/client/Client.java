@@ -1,5 +1,6 @@
 package millrace.client;
 
+import com.google.protobuf.ByteString;
 import io.grpc.MethodDescriptor;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -16,10 +17,13 @@ import millrace.v1.MillraceGrpc;
 import millrace.v1.PullRequest;
 import millrace.v1.ReadRequest;
 import millrace.v1.ReadResponse;
+import millrace.v1.ReadStreamRequest;
+import millrace.v1.ReadStreamResponse;
 import millrace.v1.SetRetentionRequest;
 import millrace.v1.Stream;
 import millrace.v1.StreamRequest;
 import millrace.v1.TransactRequest;
+import millrace.v1.Write;
 import millrace.v1.WriteResponse;
 
 /**
@@ -46,8 +50,9 @@ public final class Client implements AutoCloseable {
      */
     public <T> T run(Function<Transaction, T> body) {
         var retries = nodes.retries();
+        String retryToken = "";
         while (true) {
-            var transaction = new Transaction(nodes, retries);
+            var transaction = new Transaction(nodes, retries, retryToken);
             try {
                 T result = body.apply(transaction);
                 transaction.commit();
@@ -57,6 +62,7 @@ public final class Client implements AutoCloseable {
                     throw error;
                 }
                 retries.pauseOrThrow(error);
+                retryToken = transaction.retryToken();
             } finally {
                 transaction.end();
             }
@@ -75,9 +81,24 @@ public final class Client implements AutoCloseable {
         return write(MillraceGrpc.getAppendMethod(), named.build());
     }
 
+    /** Adds to a row's decimal value once, and returns the sum. A missing row counts as 0. */
+    public long add(String table, ByteString key, long amount) {
+        var write = Write.newBuilder().setTable(table).setKey(key).setAdd(amount);
+        return transact(TransactRequest.newBuilder().addWrites(write).build()).getSums(0);
+    }
+
+    public long add(String table, String key, long amount) {
+        return add(table, ByteString.copyFromUtf8(key), amount);
+    }
+
     /** Reads at one version. A scan returns one page; {@link Transaction#scan} returns all. */
     public ReadResponse read(ReadRequest request) {
         return nodes.read(MillraceGrpc.getReadMethod(), request, nodes.retries());
+    }
+
+    /** One page of a stream by offset, forwards or backwards. */
+    public ReadStreamResponse readStream(ReadStreamRequest request) {
+        return nodes.read(MillraceGrpc.getReadStreamMethod(), request, nodes.retries());
     }
 
     /** The pull starts with its first {@link Pull#next}. */

@@ -3,6 +3,7 @@ package millrace.client;
 import static com.google.protobuf.ByteString.copyFromUtf8;
 
 import com.google.protobuf.ByteString;
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Comparator;
 import java.util.List;
@@ -36,9 +37,10 @@ public final class Transaction {
     private boolean hasRead;
     private boolean hasEnded;
 
-    Transaction(Nodes nodes, Retries retries) {
+    Transaction(Nodes nodes, Retries retries, String retryToken) {
         this.nodes = nodes;
         this.retries = retries;
+        commit.setRetryToken(retryToken);
     }
 
     public Optional<ByteString> get(String table, ByteString key) {
@@ -93,12 +95,35 @@ public final class Transaction {
         put(table, copyFromUtf8(key), copyFromUtf8(value));
     }
 
+    /**
+     * Puts a row that is deleted this long after the commit, unless it is written again first.
+     * The TTL must be positive, and is rounded up to milliseconds.
+     */
+    public void put(String table, ByteString key, ByteString value, Duration ttl) {
+        if (ttl.isNegative() || ttl.isZero()) {
+            throw MillraceException.permanent("malformed", "the TTL (" + ttl + ") must be positive");
+        }
+        var write = Write.newBuilder().setTable(table).setKey(key).setValue(value);
+        writesOf(table).put(key, write.setTtlMs(ttl.minusNanos(1).toMillis() + 1).build());
+    }
+
+    public void put(String table, String key, String value, Duration ttl) {
+        put(table, copyFromUtf8(key), copyFromUtf8(value), ttl);
+    }
+
     public void delete(String table, ByteString key) {
         writesOf(table).put(key, Write.newBuilder().setTable(table).setKey(key).setDelete(true).build());
     }
 
     public void delete(String table, String key) {
         delete(table, copyFromUtf8(key));
+    }
+
+    /** Deletes the rows that {@link #scan} returns for the query, and returns their number. */
+    public int deleteRange(Query query) {
+        var rows = scan(query);
+        rows.forEach(row -> delete(query.getTable(), row.getKey()));
+        return rows.size();
     }
 
     public void append(Event event) {
@@ -125,8 +150,14 @@ public final class Transaction {
             response = nodes.write(MillraceGrpc.getTransactMethod(), blind.build(), retries);
         }
         if (!response.getCommitted()) {
+            commit.setRetryToken(response.getRetryToken());
             throw MillraceException.retryable("conflict", response.getReason());
         }
+    }
+
+    /** From the latest refused commit, of this attempt or an earlier one. */
+    String retryToken() {
+        return commit.getRetryToken();
     }
 
     void end() {

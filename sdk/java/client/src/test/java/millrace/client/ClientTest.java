@@ -28,6 +28,8 @@ import java.util.stream.IntStream;
 import millrace.v1.AppendRequest;
 import millrace.v1.PullRequest;
 import millrace.v1.Query;
+import millrace.v1.ReadStreamRequest;
+import millrace.v1.Write;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -69,6 +71,64 @@ class ClientTest {
         assertEquals(List.of("none", "other"), seen);
         assertEquals(List.of(List.of("other")), versions(client, "counted"));
         assertThrows(IllegalStateException.class, () -> ended.put("counter", "n", "late"));
+    }
+
+    @Test
+    void eachCommitHasTheTokenOfTheLastRefusal() throws IOException {
+        client.createTable("contended");
+        try (var proxy = new FaultyProxy(node.address()); var via = Client.builder(proxy.address()).build()) {
+            via.run(tx -> {
+                tx.put("contended", "n", tx.get("contended", "n").orElse("0"));
+                return proxy.commits.size() < 2 ? client.add("contended", "n", 5) : 0;
+            });
+            for (int refused = 0; refused < 2; refused++) {
+                String token = proxy.outcomes.get(refused).getRetryToken();
+                assertFalse(token.isEmpty());
+                assertEquals(token, proxy.commits.get(refused + 1).getRetryToken());
+            }
+        }
+        assertEquals(-2, client.add("contended", "n", -12));
+    }
+
+    @Test
+    void theLastWriteOfAKeySetsItsTtl() throws IOException {
+        client.createTable("leases");
+        try (var proxy = new FaultyProxy(node.address()); var via = Client.builder(proxy.address()).build()) {
+            via.run(tx -> {
+                List.of("a", "b", "c", "d").forEach(key -> tx.put("leases", key, "", Duration.ofSeconds(1)));
+                tx.put("leases", "b", "", Duration.ofNanos(1));
+                tx.put("leases", "c", "");
+                tx.delete("leases", "d");
+                for (var ttl : List.of(Duration.ZERO, Duration.ofSeconds(-1))) {
+                    assertThrows(MillraceException.class, () -> tx.put("leases", "e", "", ttl));
+                }
+                return tx.get("leases", "e");
+            });
+            var sent = proxy.commits.get(0).getWritesList().stream().map(Write::getTtlMs);
+            assertEquals(List.of(1000L, 1L, 0L, 0L), sent.toList());
+        }
+    }
+
+    @Test
+    void deleteRangeRemovesStoredRowsAndOwnWrites() {
+        client.createTable("carts");
+        var all = Query.newBuilder().setTable("carts").build();
+        write(tx -> List.of("a1", "b1").forEach(key -> tx.put("carts", key, "")));
+        write(tx -> {
+            tx.put("carts", "a2", "");
+            assertEquals(2, tx.deleteRange(all.toBuilder().setPrefix(copyFromUtf8("a")).build()));
+        });
+        var keys = client.run(tx -> tx.scan(all)).stream().map(row -> row.getKey().toStringUtf8());
+        assertEquals(List.of("b1"), keys.toList());
+    }
+
+    @Test
+    void aStreamIsReadByOffset() {
+        client.createStream("paged");
+        client.append(events("paged", "a", "b", "c"));
+        var page = client.readStream(ReadStreamRequest.newBuilder().setStream("paged").setOffset(1).build());
+        assertEquals("b", page.getRecords(0).getValue().toStringUtf8());
+        assertEquals(3, page.getNextOffset());
     }
 
     @Test

@@ -9,16 +9,23 @@ import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
 import millrace.v1.AppendRequest;
+import millrace.v1.CommitRequest;
 import millrace.v1.MillraceGrpc;
 import millrace.v1.PullRequest;
 import millrace.v1.PullResponse;
+import millrace.v1.ReadRequest;
+import millrace.v1.ReadResponse;
 import millrace.v1.WriteResponse;
 
 /** Forwards calls to a node, but loses the response of each append, and ends a pull inside a version. */
 final class FaultyProxy extends MillraceGrpc.MillraceImplBase implements AutoCloseable {
     final AtomicInteger faults = new AtomicInteger();
+    final List<CommitRequest> commits = new CopyOnWriteArrayList<>();
+    final List<WriteResponse> outcomes = new CopyOnWriteArrayList<>();
     /** If not negative, a pull instead ends with success after so many responses. */
     volatile int responsesMax = -1;
     private final ManagedChannel node;
@@ -38,6 +45,20 @@ final class FaultyProxy extends MillraceGrpc.MillraceImplBase implements AutoClo
     public void append(AppendRequest request, StreamObserver<WriteResponse> out) {
         MillraceGrpc.newBlockingStub(node).append(request);
         fail(out);
+    }
+
+    @Override
+    public void read(ReadRequest request, StreamObserver<ReadResponse> out) {
+        MillraceGrpc.newStub(node).read(request, out);
+    }
+
+    @Override
+    public void commit(CommitRequest request, StreamObserver<WriteResponse> out) {
+        var response = MillraceGrpc.newBlockingStub(node).commit(request);
+        commits.add(request);
+        outcomes.add(response);
+        out.onNext(response);
+        out.onCompleted();
     }
 
     @Override
