@@ -3,6 +3,7 @@
 import hashlib
 import re
 import shutil
+import sys
 from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
@@ -11,6 +12,7 @@ from zipfile import ZipFile
 from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, Failure, run
 
 KCAT_VERSION = "1.7.1"
+SCHEMATHESIS_VERSION = "4.32.5"
 COPY_JARS = (
     *("mvn", "-q", "-B", f"-Dmaven.repo.local={TARGET}/maven", "-DoutputDirectory=jars"),
     "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies",
@@ -87,6 +89,25 @@ def prometheus_program(name: str) -> str | Path:
 
 
 @cache
+def nginx() -> list[Argument]:
+    """The host's nginx, or else Debian's. Installing the package would start a service."""
+    if found := shutil.which("nginx") or shutil.which("/usr/sbin/nginx"):
+        return [found]
+    return unpacked_program(once("nginx", "debian", partial(unpack_debian, "nginx", "")), "nginx", "sbin")
+
+
+@cache
+def schemathesis() -> Path:
+    """In its own environment, so that the quick checks do not install it."""
+
+    def download(directory: Path) -> None:
+        slowly(sys.executable, "-m", "venv", directory)
+        slowly(directory / "bin/pip", "install", "--no-compile", f"schemathesis=={SCHEMATHESIS_VERSION}")
+
+    return once("schemathesis", SCHEMATHESIS_VERSION, download) / "bin/schemathesis"
+
+
+@cache
 def grpcurl() -> str | Path:
     """The host's grpcurl, or else conda-forge's."""
     if found := shutil.which("grpcurl"):
@@ -118,9 +139,9 @@ def unpack_debian(name: str, version: str, directory: Path) -> None:
         run("dpkg-deb", "--extract", package, directory)
 
 
-def unpacked_program(directory: Path, name: str) -> list[Argument]:
+def unpacked_program(directory: Path, name: str, parent: str = "bin") -> list[Argument]:
     libraries = ":".join({str(library.parent) for library in directory.rglob("lib*.so.*")})
-    return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr/bin" / name]
+    return ["env", f"LD_LIBRARY_PATH={libraries}", directory / "usr" / parent / name]
 
 
 def build(name: str, *command: Argument) -> Path:
