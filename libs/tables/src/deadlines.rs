@@ -1,7 +1,7 @@
 //! When the rows of one table expire.
 //!
-//! If they do not fit in memory, it keeps the puts of the lowest ranks, and the table is read again for the
-//! rest. That skips the ranks that are done, or puts that a later record replaces would fill the memory again.
+//! If they do not fit in memory, it keeps the earliest, and the table is read again for the rest. That skips
+//! the ranks that are done, or puts that a later record replaces would fill the memory again.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +48,7 @@ impl Deadlines {
         offset: Offset,
         key: &[u8],
         deadline: Option<Deadline>,
+        now: Duration,
         bytes_max: usize,
     ) {
         self.end = offset.plus(1);
@@ -62,7 +63,11 @@ impl Deadlines {
         self.by_rank.insert(rank, key);
         self.by_time.insert(deadline);
         while self.bytes > bytes_max && self.by_rank.len() > 1 {
-            let (_, key) = self.by_rank.pop_last().expect("there are several");
+            // Among rows that are all due, the times say nothing.
+            let latest =
+                self.by_time.last().filter(|of| of.at > now).map(|of| &self.by_rank[&of.rank]);
+            let key =
+                latest.or(self.by_rank.values().next_back()).expect("there are several").clone();
             let last = self.remove(&key).expect("each rank has its key");
             let Deadline { at, rank } = self.dropped.unwrap_or(last);
             self.dropped = Some(Deadline { at: at.min(last.at), rank: rank.min(last.rank) });
@@ -114,7 +119,13 @@ fn each_reading_of_a_log_without_compaction_expires_further_rows() {
             at: Duration::from_millis(wall_ms),
             rank: Rank { wall_ms, offset: Offset(offset) },
         };
-        deadlines.set(Offset(offset), &[key], ms.map(deadline), 2 * (ROW_OVERHEAD_BYTES + 1));
+        deadlines.set(
+            Offset(offset),
+            &[key],
+            ms.map(deadline),
+            Duration::from_millis(4),
+            2 * (ROW_OVERHEAD_BYTES + 1),
+        );
     };
     for (expected, next_ms) in [([1, 2], Some(3)), ([3, 4], Some(5)), ([5, 6], None)] {
         deadlines.clear();
@@ -127,4 +138,15 @@ fn each_reading_of_a_log_without_compaction_expires_further_rows() {
             log.push((key, None));
         }
     }
+}
+
+#[test]
+fn a_new_row_displaces_one_whose_ttl_has_begun_again() {
+    let mut deadlines = Deadlines::default();
+    for (number, key, seconds) in [(0, "old", 1000), (1, "new", 5)] {
+        let rank = Rank { wall_ms: number, offset: Offset(number) };
+        let deadline = Deadline { at: Duration::from_secs(seconds), rank };
+        deadlines.set(rank.offset, key.as_bytes(), Some(deadline), Duration::ZERO, 0);
+    }
+    assert_eq!(Vec::from_iter(deadlines.due(Duration::MAX)), ["new"]);
 }

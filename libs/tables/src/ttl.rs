@@ -31,7 +31,7 @@ const BATCHES_PER_INTERVAL: u32 = 10;
 /// In intervals, after an error that may last.
 const RETRY_INTERVALS: u32 = 5;
 /// A table whose deadlines do not fit spends at most about one part in so many on loading them again.
-const RELOAD_PAUSE_FACTOR: u32 = 4;
+const RELOAD_PAUSE_FACTOR: u32 = 2;
 
 pub struct TtlExpirer<'a> {
     pub db: &'a Database,
@@ -41,6 +41,8 @@ pub struct TtlExpirer<'a> {
     pub interval: Duration,
     /// Memory for the deadlines of all tables.
     pub bytes_max: usize,
+    /// Their memory. It is 0 unless a row waits for its deadline.
+    pub used_bytes: &'a Cell<usize>,
     pub report: &'a dyn Fn(&str, Error),
 }
 
@@ -48,8 +50,6 @@ pub struct TtlExpirer<'a> {
 struct Follower<'a> {
     expirer: &'a TtlExpirer<'a>,
     followed: &'a RefCell<BTreeSet<StreamId>>,
-    /// The memory of all tables' deadlines.
-    total_bytes: &'a Cell<usize>,
     table: StreamId,
     name: String,
     deadlines: Deadlines,
@@ -59,7 +59,7 @@ impl TtlExpirer<'_> {
     /// Runs until it is dropped.
     pub async fn run(&self) {
         let followed = &RefCell::new(BTreeSet::new());
-        let total_bytes = &Cell::new(0);
+
         let found = stream::unfold(Duration::ZERO, async |pause| {
             self.db.clock().sleep(pause).await;
             let mut tables = self.tables().await.unwrap_or_default();
@@ -68,7 +68,7 @@ impl TtlExpirer<'_> {
         });
         let follow = async |(table, name)| {
             let deadlines = Deadlines::default();
-            Follower { expirer: self, followed, total_bytes, table, name, deadlines }.run().await;
+            Follower { expirer: self, followed, table, name, deadlines }.run().await;
             followed.borrow_mut().remove(&table);
         };
         found.flatten().for_each_concurrent(None, follow).await;
@@ -86,7 +86,7 @@ impl Follower<'_> {
     async fn run(mut self) {
         loop {
             match self.follow().await {
-                Err(error) if error.code() == Code::UnknownStream => return self.clear(),
+                Err(error) if error.code() == Code::UnknownStream => return,
                 Err(error) => self.pause_after(error).await,
                 Ok(()) => {}
             }
@@ -209,7 +209,7 @@ impl Follower<'_> {
                 let is_skipped = db.knobs().plants.is_active_in_log(LogBug::TtlNotReplaced)
                     && (record.op, deadline) == (Op::Put, None);
                 if !is_skipped {
-                    self.set(offset, record.key, deadline);
+                    self.set(offset, record.key, deadline, now);
                 }
             }
         }
@@ -217,35 +217,42 @@ impl Follower<'_> {
     }
 
     /// A table may take what the others leave, and at least an even share.
-    fn set(&mut self, offset: Offset, key: &[u8], deadline: Option<Deadline>) {
-        let of_others = self.total_bytes.get() - self.deadlines.bytes();
+    fn set(&mut self, offset: Offset, key: &[u8], deadline: Option<Deadline>, now: Duration) {
+        let of_others = self.expirer.used_bytes.get() - self.deadlines.bytes();
         let share = self.expirer.bytes_max / self.followed.borrow().len();
         self.deadlines.set(
             offset,
             key,
             deadline,
+            now,
             share.max(self.expirer.bytes_max.saturating_sub(of_others)),
         );
-        self.total_bytes.set(of_others + self.deadlines.bytes());
+        self.expirer.used_bytes.set(of_others + self.deadlines.bytes());
     }
 
     fn clear(&mut self) {
-        self.total_bytes.update(|total| total - self.deadlines.bytes());
+        self.expirer.used_bytes.update(|total| total - self.deadlines.bytes());
         self.deadlines.clear();
     }
 
     async fn pause_after(&self, error: Error) {
         let TtlExpirer { db, interval, report, .. } = *self.expirer;
-        let passes = match error.code() {
+        let is_transient = match error.code() {
             Code::DiskFull => false,
             Code::Trimmed => true,
             _ => error.is_retryable(),
         };
-        if passes {
+        if is_transient {
             return db.clock().sleep(interval / 2).await;
         }
         report(&self.name, error);
         db.clock().sleep(interval * RETRY_INTERVALS).await;
+    }
+}
+
+impl Drop for Follower<'_> {
+    fn drop(&mut self) {
+        self.clear();
     }
 }
 

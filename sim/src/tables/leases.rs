@@ -1,6 +1,6 @@
 //! Rows with a TTL. Every process expires them, some with memory for only one deadline.
 
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 
 use ::tables::TtlExpirer;
 use common::ages::VersionAges;
@@ -39,7 +39,7 @@ impl Application {
     pub(super) async fn expire_leases(&self, db: &Database, ages: &RefCell<VersionAges>) {
         let report = &|_: &str, error: client::Error| self.assert_transient(&error.into());
         let (interval, bytes_max) = (self.workload.tick * 40, (self.below(2) as usize) << 20);
-        TtlExpirer { db, ages, interval, bytes_max, report }.run().await;
+        TtlExpirer { db, ages, interval, bytes_max, used_bytes: &Cell::new(0), report }.run().await;
     }
 
     fn lease_key(&self) -> [u8; 8] {

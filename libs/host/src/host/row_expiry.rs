@@ -1,6 +1,6 @@
 //! Expires rows on the node of the first proxy. Every node measures ages for that, since any may be next.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use client::Client;
@@ -24,10 +24,16 @@ pub(super) async fn run(node: NodeId, client: Client, file: AgesFile) {
     let Ok(db) = Database::on_client(client.clone(), limits).await else { return };
     let ages = RefCell::new(VersionAges::default());
     let (sender, mut has_duty) = watch::channel(false);
+    let used_bytes = &Cell::new(0);
     let measure = async {
+        let mut file = file.clone();
         loop {
             if let (Ok(view), Ok(version)) = (client.cluster().await, client.read_version().await) {
                 file.observe(version);
+                // Otherwise each restart would add up to a retention pass to a TTL.
+                if used_bytes.get() > 0 {
+                    file.save();
+                }
                 ages.replace(VersionAges::clone(&file.ages()));
                 sender.send_replace(view.proxies.first().is_some_and(|proxy| proxy.node == node));
             }
@@ -41,6 +47,7 @@ pub(super) async fn run(node: NodeId, client: Client, file: AgesFile) {
             ages: &ages,
             interval: INTERVAL,
             bytes_max: DEADLINE_BYTES_MAX,
+            used_bytes,
             report,
         };
         while has_duty.wait_for(|has| *has).await.is_ok() {
