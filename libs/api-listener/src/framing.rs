@@ -47,7 +47,7 @@ impl Framing {
         let has_gzip = text(codec).is_some_and(|name| name.eq_ignore_ascii_case("gzip"));
         let is_grpc = encoding == Encoding::Protobuf;
         let accepted = if is_grpc { "grpc-accept-encoding" } else { "accept-encoding" };
-        let lists_gzip = |list: &str| list.split(',').any(|name| name.trim() == "gzip");
+        let lists_gzip = |list: &str| list.split(',').any(accepts_gzip);
         let timeout = text("grpc-timeout").filter(|_| is_grpc).and_then(parse_timeout);
         Some(Self {
             encoding,
@@ -57,7 +57,7 @@ impl Framing {
         })
     }
 
-    /// The one message of a request. If that has more than `bytes_max`, it is cut after the next byte.
+    /// The one message of a request. Beyond `bytes_max`, it is truncated after the next byte.
     pub(super) fn unframe(self, mut body: Bytes, bytes_max: u64) -> Result<Bytes> {
         let is_compressed = match self.encoding {
             Encoding::Json => self.has_gzip,
@@ -107,6 +107,12 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
         .read_to_end(&mut compressed)
         .expect("it is in memory");
     compressed
+}
+
+/// For one entry of a list, which may have a weight.
+fn accepts_gzip(entry: &str) -> bool {
+    let (name, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
+    name.trim() == "gzip" && weight.contains(|digit| matches!(digit, '1'..='9'))
 }
 
 fn parse_timeout(text: &str) -> Option<Duration> {

@@ -1,5 +1,7 @@
 //! The writes and appends of a request.
 
+use core::sync::atomic::AtomicUsize;
+use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
@@ -27,6 +29,8 @@ pub(crate) struct Changes<'a> {
     pub(crate) appends: &'a [Event],
     /// Of all tables and streams.
     pub(crate) names: BTreeSet<&'a str>,
+    /// Of the last attempt's range deletes.
+    deleted_key_bytes: AtomicUsize,
 }
 
 pub(crate) enum Change<'a> {
@@ -67,7 +71,7 @@ impl<'a> Changes<'a> {
         {
             return Err(malformed("an event with delete needs a key and no value"));
         }
-        Ok(Self { caller, writes, appends, names })
+        Ok(Self { caller, writes, appends, names, deleted_key_bytes: 0.into() })
     }
 
     /// A request that changes nothing stores no outcome: its caller may have no permission to write.
@@ -82,6 +86,7 @@ impl<'a> Changes<'a> {
         tx: &Transaction,
         outcome: &mut WriteResponse,
     ) -> Result<()> {
+        self.deleted_key_bytes.store(0, Relaxed);
         // A reservation replaces that for the results.
         let mut deleted = Deleted { row_count: 0, bytes: prost::Message::encoded_len(outcome) };
         for (table, change) in &self.writes {
@@ -113,6 +118,13 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
+    /// Counts the committed range deletes against the write quota.
+    pub(crate) fn count_deleted(&self) {
+        if let bytes @ 1.. = self.deleted_key_bytes.load(Relaxed) {
+            self.caller.count_stored(bytes);
+        }
+    }
+
     /// It holds one page of values at a time.
     async fn delete_range(
         &self,
@@ -132,10 +144,11 @@ impl<'a> Changes<'a> {
             }
             for row in &page.rows {
                 deleted.bytes += DELETE_BYTES + KEY_COPIES * row.key.len();
+                self.deleted_key_bytes.fetch_add(row.key.len(), Relaxed);
                 tx.delete(table, &row.key)?;
             }
             self.caller.reserve(deleted.bytes)?;
-            self.caller.count_stored(page.rows.iter().map(|row| row.key.len()).sum());
+
             rest.rows_max -= page.rows.len() as u64;
             match page.rows.last() {
                 Some(last) if page.has_more && rest.rows_max > 0 => rest.continue_after(last),
@@ -150,7 +163,7 @@ impl<'a> Change<'a> {
         let Write { key, value, delete, add, ttl_ms, prefix, begin, end, limit, table: _ } = write;
         let is_range = prefix.is_some() || begin.is_some() || end.is_some();
         if ttl_ms.is_some_and(|ms| ms == 0 || value.is_none()) {
-            return Err(malformed("ttl_ms needs a value, and must be at least 1"));
+            return Err(malformed("ttl_ms must be at least 1, and cannot go with add or delete"));
         }
         if limit.is_some_and(|rows| rows == 0 || !is_range) {
             return Err(malformed("limit needs a prefix or range, and must be at least 1"));

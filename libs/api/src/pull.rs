@@ -235,7 +235,8 @@ impl Pull {
     }
 
     /// A version that takes several responses stays in memory until its consumer has read them.
-    fn hold(&mut self, records: Vec<Delivered>) -> Result<()> {
+    fn hold(&mut self, mut records: Vec<Delivered>) -> Result<()> {
+        records.shrink_to(2 * records.len());
         let bytes_of = |Delivered { record, .. }: &Delivered| {
             record.encoded_bytes() + size_of_val(&record.headers[..])
         };

@@ -89,8 +89,8 @@ impl Gateway {
         if outcome.failed_conditions.is_empty() {
             changes.apply(self, &tx, &mut outcome).await?;
         } else {
-            // A pull after the version of the stored outcome could miss a change of these rows.
-            outcome.version = tx.read_version().await?.0;
+            // A refusal holds at its read version, so storing it need not conflict with later writes.
+            outcome.version = tx.forget_reads().await?.0;
         }
         Ok(outcome)
     }
@@ -125,6 +125,9 @@ impl Gateway {
         changes: &Changes<'_>,
     ) -> WriteResponse {
         let (mut response, earlier) = take_outcome(&mut committed);
+        if response.committed && !response.is_repeat {
+            changes.count_deleted();
+        }
         let Some(position) = earlier.or(committed.position()).filter(|_| response.committed) else {
             return response;
         };

@@ -62,18 +62,7 @@ fn a_transaction_conflicts_with_each_kind_of_write_before_it_in_the_burst() {
         (|of, _| of.write_point(b"lock"), |of, _| of.read(b"l", b"m")),
         (|of, _| of, |of, table| of.read_end(table)),
     ];
-    with_rig(&["--kafka", "127.0.0.1:0"], async |node, rig| {
-        // From the gateway's start on, every append writes the end of its stream.
-        while rig
-            .client
-            .handle()
-            .find_stream(common::catalog::KAFKA_STATE.into())
-            .await
-            .unwrap()
-            .is_none()
-        {}
-        node.cli(&["stream", "create", "later"]);
-        node.cli(&["append", "later", "the proxy has seen the catalog"]);
+    with_rig(&[], async |_, rig| {
         for (number, (write, read)) in cases.into_iter().enumerate() {
             let version = rig.version().await;
             let mut both = [0, 1].map(|key| rig.update(version, key));

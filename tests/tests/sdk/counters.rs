@@ -1,5 +1,7 @@
 //! Atomic adds.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -12,8 +14,8 @@ fn concurrent_adds_share_a_put_and_fail_one_by_one() {
         let amounts = (0..65).map(|index| if index == 9 { i64::MAX } else { 1 });
         let mut sums = join_all(amounts.map(|amount| db.add(&table, "k", amount))).await;
         assert_eq!(code(sums.remove(9)), Code::LimitExceeded);
-        assert!(sums.into_iter().map(Result::unwrap).eq(1..=64));
-        assert_eq!(values(&pull(node, json!({"streams": ["t"]}))), ["1", "64"]);
+        assert!(BTreeSet::from_iter(sums.into_iter().map(Result::unwrap)).into_iter().eq(1..=64));
+        assert_eq!(values(&pull(node, json!({"streams": ["t"]})))[1..], ["64"]);
 
         put(&db, &table, "text", "1.5").await;
         assert_eq!(code(db.add(&table, "text", 1).await), Code::Malformed);

@@ -25,7 +25,7 @@ fn a_row_expires_by_the_ttl_of_its_last_put_also_from_a_snapshot() {
         node.start_again();
         let last = json!({"writes": [{"table": "t", "key": "last", "value": "", "ttl_ms": 2000}]});
         assert_eq!(call(node, "transact", last)["committed"], true);
-        while rows(&db, &table).await.contains("last") {
+        while rows(&db, &table).await.split(' ').any(|row| ["last=", "short="].contains(&row)) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(rows(&db, &table).await, "kept= renewed=");

@@ -59,6 +59,53 @@ fn a_call_sees_what_others_have_done_since_the_last_commit() {
     });
 }
 
+#[test]
+fn a_failed_condition_is_stored_although_its_row_changes_meanwhile() {
+    /// Writes the row between the call's reads and its commit.
+    struct Interfering(std::path::PathBuf, std::sync::Once);
+
+    impl ::api::Caller for Interfering {
+        fn id_owner(&self) -> u64 {
+            0
+        }
+
+        fn allows(&self, _: ::api::Permission<'_>) -> bool {
+            true
+        }
+
+        fn deny(&self, _: ::api::Permission<'_>) -> common::Refusal {
+            unreachable!()
+        }
+
+        fn reserve(&self, _: usize) -> Result<()> {
+            let config = Config::local(&self.0);
+            let write = async || {
+                let db = Database::connect(config).await.unwrap();
+                put(&db, &db.table("t").await.unwrap(), "k", "new").await;
+            };
+            self.1.call_once(|| std::thread::spawn(|| run(write())).join().unwrap());
+            Ok(())
+        }
+    }
+
+    with_gateway(async |node, gateway, own| {
+        put(&own, &own.table("t").await.unwrap(), "k", "old").await;
+        let request = serde_json::json!({
+            "request_id": "1",
+            "conditions": [{"table": "t", "key": "k", "exists": false}],
+            "reads": [{"table": "t", "key": "k"}],
+            "writes": [{"table": "t", "key": "k", "value": ""}],
+        });
+        let caller = Interfering(node.directory().into(), std::sync::Once::new());
+        let refused =
+            gateway.transact(&caller, serde_json::from_value(request).unwrap()).await.unwrap();
+        assert_eq!(refused.results[0].rows[0].value, "old");
+        let position =
+            swap(gateway, "t", "", "").await.unwrap().results[0].rows[0].position.clone();
+        assert!(refused.version < u64::from_str_radix(&position[..16], 16).unwrap());
+    });
+}
+
 /// Sets `k` in the table `t`, if it has the value `old` in the table `read`.
 async fn swap(gateway: &Gateway, read: &str, old: &str, new: &str) -> Result<WriteResponse> {
     let bytes = |text: &str| Some(Bytes::from(text.to_owned()));

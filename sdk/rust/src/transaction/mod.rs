@@ -242,6 +242,16 @@ impl Transaction {
         })
     }
 
+    /// Makes the reads so far snapshot reads, and returns their version.
+    #[doc(hidden)]
+    pub async fn forget_reads(&self) -> Result<Version> {
+        let version = self.read_version().await?;
+        self.update(|open| {
+            open.buffer.reads.clear();
+            Ok(version)
+        })
+    }
+
     pub(crate) fn read_ranges(&self, count_max: usize) -> Result<BTreeSet<ConflictRange>> {
         self.update(|open| Ok(open.buffer.reads.keys().take(count_max).cloned().collect()))
     }

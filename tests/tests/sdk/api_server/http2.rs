@@ -54,9 +54,11 @@ fn a_call_ends_at_its_deadline() {
         // It follows the stream `s`, and so has no end of its own.
         let pull = frame(DATA, END_STREAM, 1, b"\0\0\0\0\x05\x0a\x01s\x38\x01");
         let mut socket = connect(node.api());
+        let began = std::time::Instant::now();
         socket.write_all(&[frame(HEADERS, END_HEADERS, 1, &block), pull].concat()).unwrap();
         let is_last = |head: [u8; 9]| head[3..5] == [HEADERS, END_HEADERS | END_STREAM];
         assert!((0..20).any(|_| is_last(skip_frame(&mut socket))));
+        assert!(began.elapsed().as_millis() >= 200, "it has failed for another reason");
     });
 }
 
