@@ -151,7 +151,7 @@ pub(crate) struct ServeArgs {
     /// Requires client certificates signed by this CA (PEM). The file may also hold revocation lists.
     #[arg(long, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
-    /// Seconds between retention passes; 0 disables automatic trimming and table compaction on this node.
+    /// Seconds between retention passes; 0 disables trimming, table compaction and row expiry on this node.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     retention_seconds: u64,
     /// Shuts down gracefully when stdin closes.
