@@ -124,7 +124,11 @@ async fn network_threads_send_while_the_owners_thread_is_blocked() {
     server.endpoint.use_threads(&threads);
     let mut accepted = Vec::new();
     for _ in 0..=super::threads::LOCAL_CONNECTIONS_MAX {
-        accepted.push(connect(&mut client, &mut server).await.1);
+        let (_, connection) = connect(&mut client, &mut server).await;
+        // It is announced before it gets its thread, and could otherwise take another one's slot.
+        connection.try_send(Lane::Commit, frame(64, 0)).unwrap();
+        client.frames(Lane::Commit, 1).await;
+        accepted.push(connection);
     }
     let (bulk, local, last) = (&accepted[0], &accepted[1], accepted.last().unwrap());
     bulk.try_send(Lane::Pull, frame(1 << 20, 0)).unwrap();
