@@ -44,6 +44,7 @@ use self::bad_disks::{BEYOND_PROMISE, BadDisks};
 #[cfg(feature = "kafka")]
 pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
+#[doc(hidden)]
 pub use self::old_rebuild::run_old_rebuild;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;

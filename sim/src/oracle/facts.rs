@@ -87,6 +87,11 @@ impl Facts {
                 raise(&mut self.acknowledged, *epoch, position.version);
                 Ok(())
             }
+            // It follows the register's last generation, whose leader may have died before it could say so.
+            Note::CatchingUp { .. } => match probe.register().generations.last() {
+                Some(last) if !self.is_written(last.epoch) => self.written(last.epoch, probe),
+                _ => Ok(()),
+            },
             _ => Ok(()),
         }
     }

@@ -19,6 +19,7 @@ pub(super) const OLD_REBUILD: &str = "configure.old_rebuild";
 const CONFIGURE_MS: u64 = 1 << 32;
 
 /// Runs a seed that ends with a rebuild, which plain runs reach only once in hundreds.
+#[doc(hidden)]
 #[must_use]
 pub fn run_old_rebuild(seed: u64, options: &Options) -> Outcome {
     run_seed(seed, options, None)

@@ -23,7 +23,7 @@ pub enum Clients {
     Liveness,
     /// As in [`run_archive`](super::run_archive).
     Archive,
-    /// As in [`run_old_rebuild`](super::run_old_rebuild).
+    /// As in `sim run --old-rebuild`.
     OldRebuild,
 }
 
