@@ -55,12 +55,15 @@ impl Session {
             for key in waiting {
                 let work = self.catalog_work(key);
                 // A call with an excerpt has waited only for the sake of the pullers.
-                match work.read_version.filter(|_| work.excerpt.is_some()) {
-                    Some(read_version) => self.decide_catalog(cx, key, read_version),
+                match work.read_version.zip(work.excerpt.as_ref().map(|of| of.through)) {
+                    Some((read_version, through)) => {
+                        self.catalog.seen = self.catalog.seen.max(through);
+                        self.decide_catalog(cx, key, read_version);
+                    }
                     None => self.finish_operation(key, Err(error.clone())),
                 }
             }
-            return;
+            return self.repeat_lookups(cx);
         }
         self.ready.extend(waiting.into_iter().map(Item::Operation));
         if self.pullers.iter().any(|(id, of)| of.ends_at_deletion && self.is_pulling(*id)) {

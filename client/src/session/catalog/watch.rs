@@ -146,6 +146,19 @@ impl Session {
         }
     }
 
+    /// Without the pull of the catalog, only another lookup tells a puller what the calls have seen.
+    pub(super) fn repeat_lookups(&mut self, cx: &mut Cx<'_>) {
+        let (pulled, seen) = (self.catalog.replica.through, self.catalog.seen);
+        let mut lagging = Vec::new();
+        for (id, puller) in self.pullers.iter_mut().filter(|(_, of)| of.ends_at_deletion) {
+            if matches!(puller.past, Past::LookedUp(through, _) if through.max(pulled) < seen) {
+                puller.knows_deletions = false;
+                lagging.push(*id);
+            }
+        }
+        lagging.into_iter().for_each(|id| self.read_past(cx, id, seen));
+    }
+
     fn read_past(&mut self, cx: &mut Cx<'_>, id: PullerId, at_least: Version) {
         if self.pullers[&id].watched_streams().len() > LOOKUP_STREAMS_MAX {
             self.set_catalog_extent(cx, Extent::Whole);
