@@ -362,6 +362,7 @@ impl Run {
     }
 
     fn through_end(&mut self) -> Result<(), Violation> {
+        self.return_last_replica();
         self.work_during_change()?;
         self.world.say(|| "end".to_owned());
         self.shared.borrow_mut().is_stopping = true;
@@ -520,6 +521,21 @@ impl Run {
             Later::Unlimit(node) => self.world.unlimit_disk(node),
             Later::Ask(node, what) => self.ask(node, what, 0),
             Later::Join => self.join(0),
+        }
+    }
+
+    /// A recovery may leave out a stream's other replicas just as a node that it has recruited is lost. The
+    /// cluster must then wait for that node, and continue without a loss once it is back.
+    fn return_last_replica(&mut self) {
+        let mut state = self.world.register_state();
+        let Some((lost, last)) = self.world.lost().zip(state.generations.pop()) else { return };
+        let missing = last.absent.iter().copied().chain([lost]);
+        if last.log_servers.contains(&lost)
+            && !last.absent.is_empty()
+            && state.membership.seats.domain_count(missing) >= usize::from(last.replication)
+        {
+            self.count("last_replica_returned");
+            self.world.return_lost();
         }
     }
 

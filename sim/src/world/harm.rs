@@ -54,6 +54,13 @@ impl<S: Spawn> World<S> {
         self.lost = Some(node);
     }
 
+    /// The lost host is repaired after all, and starts with its disk.
+    pub(crate) fn return_lost(&mut self) {
+        if let Some(node) = self.lost.take() {
+            self.start(node);
+        }
+    }
+
     /// Whose machine is gone for good.
     pub const fn lost(&self) -> Option<NodeId> {
         self.lost
