@@ -201,6 +201,20 @@ impl Attempts {
         outcome
     }
 
+    /// Commits the open attempt, for a caller that has a retry loop of its own.
+    #[doc(hidden)]
+    pub async fn commit_once(mut self) -> Result<Committed> {
+        self.try_commit().await?
+    }
+
+    /// The outer error allows another attempt.
+    async fn try_commit(&mut self) -> Result<Result<Committed>> {
+        // It cannot wait for a turn.
+        self.turn = Some(None);
+        let ended = self.finish(Ok(())).await.transpose();
+        ended.ok_or_else(|| self.failure.take().expect("a retry follows a failure").error)
+    }
+
     pub(crate) fn new(db: &Database, service: Option<Service>, options: RunOptions) -> Self {
         let timeout = options.timeout.unwrap_or(db.0.limits.timeout);
         Self {

@@ -44,8 +44,6 @@ impl RemoteAttempt {
         let [version, random, conflict_count, lost_us, last_took_us] = parse(token)?;
         let mut attempts = db.attempts(RunOptions::new());
         let tx = attempts.begin().await?;
-        // It cannot hold a turn between two calls.
-        attempts.turn = Some(None);
         let priority = &mut attempts.priority;
         priority.request.age = (Version(version), random);
         priority.conflict_count = conflict_count.min(CONFLICTS_MAX) as u32;
@@ -65,9 +63,7 @@ impl RemoteAttempt {
             request.ranges = tx.read_ranges(RANGES_MAX)?;
         }
         let withdrawal = Request { age: request.age, ..Request::default() };
-        let Some(ended) = attempts.finish(Ok(())).await.transpose() else {
-            return Err(attempts.failure.take().expect("a retry follows a failure").error);
-        };
+        let ended = attempts.try_commit().await?;
         if self.has_asked && !tables.is_empty() {
             let db = &attempts.db;
             let scopes = tables.iter().copied().map(Scope::Table).chain([Scope::Cluster]);

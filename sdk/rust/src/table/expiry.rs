@@ -58,10 +58,10 @@ impl Table {
     /// Has the cluster follow the table for rows with a TTL. It must precede the first one's commit.
     pub(crate) async fn enable_ttls(&self, db: &Database) -> Result<()> {
         let (id, session) = (self.stream.id, &db.0.session);
+        session.require_protocol(ROW_TTL_PROTOCOL, "a row's TTL").await?;
         if !self.replica.has_ttls.load(Relaxed) {
             let enable = || async {
                 session.check_not_deleted(vec![id]).await?;
-                session.require_protocol(ROW_TTL_PROTOCOL, "a row's TTL").await?;
                 session.ensure_internal(ttl_name(id)).await
             };
             // The transaction itself is not sent yet, so its outcome is known.
