@@ -32,6 +32,15 @@ def measure(context: Context) -> Iterator[Figures]:
                 yield dict(system=system, callers=callers, cpu_us=cpu_us, etcd=etcd.version, **figures)
 
 
+def start_three_nodes(context: Context) -> tuple[list[str], list[int]]:
+    """Returns the API addresses, the leader's first, and the nodes' pids."""
+    nodes = Millrace(context, 3, profile="release", replication=3, gateway=False, api=True, roles="")
+    nodes.wait_until_replicated()
+    leader = json.loads(nodes.cli("cluster", "describe", "-o", "json"))["plan"]["leader"]
+    addresses = [nodes.api[node] for node in sorted(nodes.api, key=lambda node: f"n{node}" != leader)]
+    return addresses, [server.process.pid for server in nodes.servers.values()]
+
+
 def children_cpu_seconds() -> float:
     times = os.times()
     return times.children_user + times.children_system

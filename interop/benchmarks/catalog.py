@@ -110,6 +110,8 @@ BENCHMARKS = {
     "table": Benchmark(2, "", bench(["table"], "table --updates 2000"), tables.table),
     "get": Benchmark(8, "time venv", script("interop", "large_table", "large_table --short"), tables.get),
     "api": Benchmark(1, "go etcd venv", module("api"), tables.api),
+    "counter": Benchmark(2, "go etcd postgres venv", module("counter"), tables.counter, is_on_page=False),
+    "queue": Benchmark(2, "go venv", module("queue"), tables.queue, is_on_page=False),
     "kafka": Benchmark(4, "java venv", module("gateway.throughput"), tables.kafka),
     "kafka-transactions": Benchmark(
         3, "java venv", module("gateway.transactions"), tables.kafka_transactions
@@ -146,6 +148,8 @@ SETTINGS = {
         "--rounds 1 --seconds 0.2 --jvm-warm-up-seconds 0 --workloads append-1",
     ),
     "replicated": ("--rounds 3", "--rounds 1"),
+    "counter": ("--rounds 3 --seconds 2", "--rounds 1 --seconds 0.2"),
+    "queue": ("--rounds 3 --jobs 1000000", "--rounds 1 --jobs 5000"),
     "kafka": ("--memory-seconds 0 --records 200000", "--memory-seconds 0 --records 2000 --partitions 1"),
     "drain": ("--rows 200000", "--rows 2000"),
     "large-transaction": ("--megabytes 500", "--megabytes 60"),

@@ -12,14 +12,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     option = parser.add_argument_group("compare").add_argument
     option("--workloads", nargs="+", choices=names, default=names, metavar="NAME", help="any of: %(choices)s")
     option("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="default: all")
-    option("--seconds", type=float, default=2, metavar="N", help="measured per run; default: 2")
+    option("--seconds", type=float, default=2, metavar="N", help="per run, also of counter; default: 2")
     option("--warm-up-seconds", type=float, default=0.5, metavar="N", help="per run; default: 0.5")
     option("--jvm-warm-up-seconds", type=float, default=60, metavar="N", help="default: 60")
     option("--kafka-partitions", type=positive, default=1, metavar="N", help="default: 1, for one order")
     option("--client-threads", type=positive, default=1, metavar="N", help="of the generator; default: 1")
     option("--results", type=Path, default=TARGET / "compare", metavar="DIR", help="for table, JSON and plot")
     option = parser.add_argument_group("compare, mtu and replicated").add_argument
-    option("--rounds", type=positive, default=3, metavar="N", help="default: 3")
+    option("--rounds", type=positive, default=3, metavar="N", help="also of counter and queue; default: 3")
     option("--transport", nargs="+", choices=("quic", "tcp"), default=[""], help="Millrace's address schemes")
     option("--serve-arguments", default="", metavar="WORDS", help="as in --serve-arguments='--knob a=1'")
     option("--pull-mb", type=positive, default=1000, metavar="N", help="of mtu's stream; default: 1000")

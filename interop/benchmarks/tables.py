@@ -88,6 +88,38 @@ def api(results: list[Figures]) -> Rows:
             yield " | ".join([str(callers), title.format(**runs[0]), rate, spread(ratios), *rest])
 
 
+def ratios_by_round(runs: list[Figures], base: list[Figures], name: str) -> str:
+    """Empty if the runs are their own base."""
+    return "" if runs is base else spread([a[name] / b[name] for a, b in zip(runs, base, strict=True)])
+
+
+def counter(results: list[Figures]) -> Rows:
+    titles = {**SYSTEMS, "millrace-id": "Millrace, `request_id`"}
+    beside = "times a lone writer | times etcd | times PostgreSQL"
+    yield f"system | writers | nodes called | adds a second | p50 ms | p99 ms | {beside}"
+    case = itemgetter("system", "writers", "nodes_called")
+    cases = {key: [run for run in results if case(run) == key] for key in map(case, results)}
+    for (system, writers, nodes), runs in cases.items():
+        bases = [(system, 1, 1)]
+        if system.startswith("millrace"):
+            bases += [("etcd", writers, 1), ("postgres", writers, 1)]
+        ratios = (ratios_by_round(runs, cases[base], "rate") for base in bases)
+        figures = map(number, medians(runs, "rate p50_ms p99_ms"))
+        yield " | ".join([titles[system], str(writers), str(nodes), *figures, *ratios])
+
+
+def queue(results: list[Figures]) -> Rows:
+    early, late = results[::2], results[1::2]
+    yield f"taking a job | around job {early[0]['job']:,} | around job {late[0]['job']:,} | ratio"
+    for name, title in {
+        "node_cpu_us": "CPU of all nodes, µs",
+        "p50_ms": "p50 ms",
+        "p99_ms": "p99 ms",
+    }.items():
+        figures = map(number, medians(early, name) + medians(late, name))
+        yield " | ".join([title, *figures, ratios_by_round(late, early, name)])
+
+
 def kafka(results: list[Figures]) -> Rows:
     settings = {"Kafka flush.messages=1": "`flush.messages=1`", "Kafka without fsync": "no fsync"}
     yield "partitions | Kafka | produce rate | consume rate | peak memory"

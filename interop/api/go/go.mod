@@ -3,6 +3,7 @@ module api
 go 1.26.0
 
 require (
+	github.com/lib/pq v1.12.3
 	go.etcd.io/etcd/api/v3 v3.7.5
 	google.golang.org/grpc v1.86.0
 	millrace v0.0.0

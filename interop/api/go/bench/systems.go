@@ -19,8 +19,12 @@ const table = "swaps"
 // swapper writes next if the key has the value old, and says whether it did. A nil old has no condition.
 type swapper func(key, old, next []byte) bool
 
+func dial(address string) *grpc.ClientConn {
+	return must(grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials())))
+}
+
 func connect(system, address string) swapper {
-	connection := must(grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials())))
+	connection := dial(address)
 	switch system {
 	case "millrace":
 		return onMillrace(pb.NewMillraceClient(connection), func() string { return "" })
@@ -47,16 +51,20 @@ func onMillrace(client pb.MillraceClient, newID func() string) swapper {
 
 func onEtcd(client etcd.KVClient) swapper {
 	return func(key, old, next []byte) bool {
-		put := &etcd.RequestOp_RequestPut{RequestPut: &etcd.PutRequest{Key: key, Value: next}}
-		request := &etcd.TxnRequest{Success: []*etcd.RequestOp{{Request: put}}}
-		if old != nil {
-			request.Compare = []*etcd.Compare{{
-				Key:         key,
-				Target:      etcd.Compare_VALUE,
-				Result:      etcd.Compare_EQUAL,
-				TargetUnion: &etcd.Compare_Value{Value: old},
-			}}
-		}
-		return must(client.Txn(context.Background(), request)).Succeeded
+		return must(client.Txn(context.Background(), etcdSwap(key, old, next))).Succeeded
 	}
+}
+
+func etcdSwap(key, old, next []byte) *etcd.TxnRequest {
+	put := &etcd.RequestOp_RequestPut{RequestPut: &etcd.PutRequest{Key: key, Value: next}}
+	request := &etcd.TxnRequest{Success: []*etcd.RequestOp{{Request: put}}}
+	if old != nil {
+		request.Compare = []*etcd.Compare{{
+			Key:         key,
+			Target:      etcd.Compare_VALUE,
+			Result:      etcd.Compare_EQUAL,
+			TargetUnion: &etcd.Compare_Value{Value: old},
+		}}
+	}
+	return request
 }
