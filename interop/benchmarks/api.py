@@ -2,15 +2,17 @@
 
 import json
 import os
+import time
 from collections.abc import Iterator
 
 from interop.api.programs import go_program
 from interop.benchmarks.runs import Figures, turns
 from interop.engines.etcd import Etcd
-from interop.harness import Context, cpu_seconds, run
+from interop.harness import Context, cpu_seconds, run, wait_until
 from interop.millrace import Millrace
 
 CALLERS = (1, 64, 256)
+IDLE_BYTES_PER_SECOND = 4 << 20
 
 
 def measure(context: Context) -> Iterator[Figures]:
@@ -36,9 +38,20 @@ def start_three_nodes(context: Context) -> tuple[list[str], list[int]]:
     """Returns the API addresses, the leader's first, and the nodes' pids."""
     nodes = Millrace(context, 3, profile="release", replication=3, gateway=False, api=True, roles="")
     nodes.wait_until_replicated()
+    # New nodes preallocate segments, which slows commits about tenfold.
+    wait_until("an idle disk", lambda: is_disk_idle(nodes))
     leader = json.loads(nodes.cli("cluster", "describe", "-o", "json"))["plan"]["leader"]
     addresses = [nodes.api[node] for node in sorted(nodes.api, key=lambda node: f"n{node}" != leader)]
     return addresses, [server.process.pid for server in nodes.servers.values()]
+
+
+def is_disk_idle(nodes: Millrace) -> bool:
+    def written() -> int:
+        return sum(server.proc_field("io", "write_bytes") for server in nodes.servers.values())
+
+    before = written()
+    time.sleep(1)
+    return written() - before < IDLE_BYTES_PER_SECOND
 
 
 def children_cpu_seconds() -> float:
