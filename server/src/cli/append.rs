@@ -11,6 +11,7 @@ use client::{Client, CommitFuture, Committed, Error, Lane, Transaction};
 use common::record::Record;
 use common::{Code, StreamId};
 use ingest::import::parse_time_us;
+use millrace_client::{Database, Limits, RunOptions};
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on, find_stream};
@@ -45,6 +46,10 @@ pub(crate) struct AppendArgs {
     /// Reads whole records from stdin, in the format of `pull -o json`.
     #[arg(long, conflicts_with_all = ["values", "key", "headers", "event_time"])]
     from_json: bool,
+    /// Commits the VALUES together, and only if the first gets this offset; otherwise exits with 1. It reads
+    /// no stdin, and takes no table.
+    #[arg(long, value_name = "OFFSET", requires = "values", conflicts_with = "from_json")]
+    expected_offset: Option<u64>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -56,6 +61,9 @@ pub(crate) struct AppendArgs {
 pub(crate) fn run(args: &AppendArgs, output: Output) -> Result<Exit> {
     block_on(async {
         let client = args.connect.open().await?;
+        if let Some(expected) = args.expected_offset {
+            return append_at(client, args, expected, output).await.map(|()| Exit::Done);
+        }
         let stream = find_stream(&client, &args.stream).await?;
         if args.values.is_empty() {
             let lines = Lines::open(None, if args.from_json { JSON_EXPANSION } else { 1 })?;
@@ -71,6 +79,31 @@ pub(crate) fn run(args: &AppendArgs, output: Output) -> Result<Exit> {
         client.close().await;
         Ok(Exit::Done)
     })
+}
+
+async fn append_at(client: Client, args: &AppendArgs, expected: u64, output: Output) -> Result<()> {
+    let db = Database::on_client(client, Limits::default()).await?;
+    let stream = &db.find(&args.stream).await?;
+    let append = |tx: millrace_client::Transaction| async move {
+        let next = tx.next_offset(stream).await?.0;
+        for value in args.values.iter().filter(|_| next == expected) {
+            tx.append_record(stream, &args.record(value.clone().into()))?;
+        }
+        Ok(next)
+    };
+    let committed = db.run_with(RunOptions::new(), append).await?;
+    let Some(position) = committed.position() else {
+        let detail =
+            format!("--expected-offset is {expected}, but the next offset is {}", committed.value);
+        return Err(Error::new(Code::Conflict, detail).into());
+    };
+    let json = json!({
+        "version": position.version.0,
+        "index": position.index,
+        "stream": stream.id().0,
+        "offset": expected,
+    });
+    output.print(&json, || format!("{position} offset {expected}"))
 }
 
 struct Pipeline<'a> {

@@ -2,6 +2,7 @@
 
 mod below_minimum;
 mod by_offset;
+mod reverse;
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,10 @@ pub(crate) struct PullArgs {
     #[arg(long, value_name = "COUNT")]
     #[arg(conflicts_with_all = ["from", "cursor", "offset", "key_prefixes", "headers", "since", "until"])]
     last: Option<u64>,
+    /// Prints one stream backwards, from its newest record or from --offset. It takes no filters.
+    #[arg(long, conflicts_with_all = ["from", "cursor", "last", "follow", "marks"])]
+    #[arg(conflicts_with_all = ["key_prefixes", "headers", "since", "until"])]
+    reverse: bool,
     /// Keeps printing new commits.
     #[arg(long, short)]
     follow: bool,
@@ -124,6 +129,9 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
     }
     block_on(async {
         let client = args.connect.open().await?;
+        if args.reverse {
+            return reverse::print(client, args, output).await.map(|()| Exit::Done);
+        }
         let (names, mut until, shortage) = match look_up(&client, args).await {
             Ok((names, until)) => (names, until, None),
             Err(error) if below_minimum::is_cause_of(&error) => {

@@ -67,6 +67,21 @@ fn a_pull_starts_at_an_offset_or_before_the_end() {
 }
 
 #[test]
+fn events_are_appended_at_an_offset_and_read_backwards() {
+    let stage = Stage::with_streams(&["a"]);
+    assert!(stage.values(&["a", "--reverse"]).is_empty());
+    stage.node.cli(&["append", "a", "0", "1", "--expected-offset=0"]);
+    let late = stage.node.try_cli(&["append", "a", "x", "--expected-offset=1"]).with_code(1);
+    assert!(late.stderr.contains("the next offset is 2"), "{late:?}");
+    assert_eq!(
+        stage.node.cli(&["append", "a", "2", "--expected-offset=2"]).one_json()["offset"],
+        2
+    );
+    assert_eq!(stage.values(&["a", "--reverse"]), ["2", "1", "0"]);
+    assert_eq!(stage.values(&["a", "--reverse", "--offset=1", "--limit=1"]), ["1"]);
+}
+
+#[test]
 fn only_tables_are_listed_as_tables() {
     let stage = Stage::with_streams(&["a"]);
     let created = stage.node.cli(&["table", "create", "t"]).one_json();

@@ -1,0 +1,44 @@
+//! `millrace pull --reverse`.
+
+use anyhow::Result;
+use client::Client;
+use common::Offset;
+use millrace_client::{Database, Limits, ReadOptions};
+
+use super::{Failure, Output, Printer, PullArgs, describe, warn_of_trims};
+
+const PAGE_RECORDS_MAX: u64 = 10_000;
+
+pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Result<()> {
+    let [name] = &args.streams[..] else {
+        let what = format!("--reverse takes one stream, not {}", args.streams.len());
+        return Err(Failure::usage(what).into());
+    };
+    let db = Database::on_client(client.clone(), Limits::default()).await?;
+    let stream = db.find(name).await?;
+    let names = [(stream.id(), name.as_str())].into();
+    let mut printer = Printer {
+        args,
+        output,
+        client,
+        names,
+        cursor: None,
+        first_offset: Offset::ZERO,
+        printed: 0,
+    };
+    let mut offset = args.offset.map(Offset);
+    while !printer.is_at_limit() {
+        let limit = PAGE_RECORDS_MAX.min(args.limit.unwrap_or(u64::MAX) - printer.printed);
+        let options = offset.into_iter().fold(ReadOptions::new(), ReadOptions::offset);
+        let page = db.read_stream(&stream, options.reverse().limit(limit)).await?;
+        page.records.iter().try_for_each(|record| printer.print(record))?;
+        let Some(last) = page.records.last().filter(|_| page.has_more) else { break };
+        offset = Some(Offset(last.offset.0 - 1));
+    }
+    if !printer.is_at_limit() {
+        // As in a forward pull, missing records cause an error or a warning.
+        let states = describe(&printer.client, &[stream.id()], true).await?;
+        warn_of_trims(args, &printer.names, &states);
+    }
+    Ok(())
+}
