@@ -1,7 +1,8 @@
 //! The JSON form of fields. A 64-bit number is a string. Bytes are text if they are UTF-8, and otherwise
-//! `{"base64": "..."}`. Requests may use numbers, and base64 for any bytes.
+//! `{"base64": "..."}`. Requests may use base64 for any bytes, and protobuf's other spellings of it and of
+//! integers.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -34,10 +35,24 @@ impl Field for Bytes {
         match json {
             Value::String(text) => Some(text.into()),
             Value::Object(fields) if fields.len() == 1 => {
-                Some(BASE64_STANDARD.decode(fields.get("base64")?.as_str()?).ok()?.into())
+                let text = fields.get("base64")?.as_str()?.trim_end_matches('=');
+                let bytes = BASE64_STANDARD_NO_PAD.decode(text);
+                Some(bytes.or_else(|_| BASE64_URL_SAFE_NO_PAD.decode(text)).ok()?.into())
             }
             _ => None,
         }
+    }
+}
+
+impl Field for u32 {
+    const EXPECTED: &str = "an unsigned 32-bit integer";
+
+    fn to_json(&self) -> Value {
+        (*self).into()
+    }
+
+    fn from_json(json: Value) -> Option<Self> {
+        integer(&json)?.try_into().ok()
     }
 }
 
@@ -49,7 +64,7 @@ impl Field for u64 {
     }
 
     fn from_json(json: Value) -> Option<Self> {
-        json.as_u64().or_else(|| json.as_str()?.parse().ok())
+        integer(&json)?.try_into().ok()
     }
 }
 
@@ -61,12 +76,12 @@ impl Field for i64 {
     }
 
     fn from_json(json: Value) -> Option<Self> {
-        json.as_i64().or_else(|| json.as_str()?.parse().ok())
+        integer(&json)?.try_into().ok()
     }
 }
 
-impl Field for Vec<i64> {
-    const EXPECTED: &str = "a list of 64-bit integers";
+impl<T: Field> Field for Vec<T> {
+    const EXPECTED: &str = "a list of integers";
 
     fn to_json(&self) -> Value {
         self.iter().map(Field::to_json).collect()
@@ -90,6 +105,17 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
+/// Also takes forms such as `1e3` and `5.0`, unless they are large enough to have been rounded.
+fn integer(json: &Value) -> Option<i128> {
+    const EXACT_MAX: f64 = 1e12;
+    let (whole, float) = match json {
+        Value::Number(number) => (number.as_i128(), number.as_f64()),
+        Value::String(text) => (text.parse().ok(), text.parse().ok()),
+        _ => return None,
+    };
+    whole.or(float.filter(|of| of.fract() == 0.0 && of.abs() <= EXACT_MAX).map(|of| of as i128))
+}
+
 pub(crate) mod op {
     use super::{Deserialize, Deserializer, Error, Serializer};
     use crate::v1::Op;
@@ -102,5 +128,19 @@ pub(crate) mod op {
         Op::from_str_name(&String::deserialize(from)?)
             .map(i32::from)
             .ok_or_else(|| D::Error::custom("unknown op"))
+    }
+}
+
+#[test]
+fn integers_and_base64_have_several_spellings() {
+    for good in [json!(1000), json!("1000"), json!(1e3), json!("1e3")] {
+        assert_eq!(u32::from_json(good), Some(1000));
+    }
+    for bad in [json!(1.5), json!(-1), json!(1e17), json!("NaN"), json!(""), json!(null)] {
+        assert_eq!(u64::from_json(bad), None);
+    }
+    assert_eq!(u64::from_json(json!(u64::MAX)), Some(u64::MAX));
+    for text in ["+/8=", "+/8", "-_8=", "-_8"] {
+        assert_eq!(Bytes::from_json(json!({"base64": text})), Some(vec![251, 255].into()));
     }
 }

@@ -35,7 +35,7 @@ fn generate() -> io::Result<[(PathBuf, Vec<u8>); 3]> {
                     .field_attribute(&path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
             }
             let module = match field.r#type() {
-                Type::Bytes | Type::Uint64 | Type::Int64 => "json",
+                Type::Bytes | Type::Uint32 | Type::Uint64 | Type::Int64 => "json",
                 Type::Enum => "json::op",
                 _ => continue,
             };

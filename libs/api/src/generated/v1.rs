@@ -46,6 +46,7 @@ pub struct ReadStreamRequest {
     pub offset: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "3")]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
     pub limit: ::core::option::Option<u32>,
     #[prost(bool, tag = "4")]
     pub reverse: bool,
@@ -122,6 +123,7 @@ pub struct WriteResponse {
     pub offsets: ::prost::alloc::vec::Vec<StreamOffset>,
     #[prost(uint32, repeated, tag = "6")]
     #[serde(alias = "failedConditions")]
+    #[serde(with = "crate::json")]
     pub failed_conditions: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "7")]
     pub results: ::prost::alloc::vec::Vec<QueryResult>,
@@ -135,6 +137,7 @@ pub struct WriteResponse {
     pub sums: ::prost::alloc::vec::Vec<i64>,
     #[prost(uint32, repeated, tag = "11")]
     #[serde(alias = "deletedCounts")]
+    #[serde(with = "crate::json")]
     pub deleted_counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -161,6 +164,7 @@ pub struct Query {
     pub end: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint32, optional, tag = "6")]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
     pub limit: ::core::option::Option<u32>,
     #[prost(bool, tag = "7")]
     pub reverse: bool,
@@ -295,6 +299,7 @@ pub struct Write {
     pub end: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint32, optional, tag = "10")]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
     pub limit: ::core::option::Option<u32>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -366,6 +371,7 @@ pub struct PullRequest {
     #[prost(uint32, optional, tag = "8")]
     #[serde(alias = "watermarkMs")]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
     pub watermark_ms: ::core::option::Option<u32>,
     #[prost(uint64, tag = "9")]
     #[serde(alias = "skipDeletedThrough")]
