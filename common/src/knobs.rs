@@ -1,5 +1,6 @@
 //! Knobs: every limit and interval, with its unit, its default and the range that the simulator draws from.
 
+use crate::internal::MemoryBudget;
 use crate::{InjectedBugs, Prng};
 
 /// LIFE in versions, at most: how long after its read version a transaction can commit.
@@ -57,11 +58,14 @@ macro_rules! knobs {
             $($(#[$doc])* pub $name: u64,)*
             /// Bugs that the simulator has switched on; see [`Cx::has_bug`](crate::Cx::has_bug).
             pub plants: InjectedBugs,
+            /// Sets the limits that have no knob.
+            #[doc(hidden)]
+            pub memory: MemoryBudget,
         }
 
         impl Default for Knobs {
             fn default() -> Self {
-                Self { $($name: $default,)* plants: InjectedBugs::NONE }
+                Self { $($name: $default,)* plants: InjectedBugs::NONE, memory: MemoryBudget::UNLIMITED }
             }
         }
 

@@ -81,5 +81,6 @@ pub mod internal {
     pub use crate::message::copy::TrimStamp;
     pub use crate::message::deletions::Deletions;
     pub use crate::message::ledger::{ConsumerCursors, LEDGER_STREAMS_MAX, LedgerScope};
+    pub use crate::util::memory::MemoryBudget;
     pub use crate::util::varint::put_varint;
 }

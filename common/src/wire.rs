@@ -300,6 +300,13 @@ pub fn decode(frame: &Bytes, peer: Peer, node: NodeId) -> Result<Envelope, WireE
     }
 }
 
+/// Whether a frame that begins like this is a client's request to a proxy.
+#[cfg(feature = "quic")]
+pub(crate) fn is_for_proxy_from_client(head: &[u8]) -> bool {
+    let role = |at: usize| decode_role(*head.get(at..)?.first_chunk()?);
+    matches!((role(14), role(16)), (Some(Role::Client), Some(Role::Proxy(_))))
+}
+
 const fn encode_role(role: Role) -> [u8; 2] {
     match role {
         Role::Node => [0, 0],

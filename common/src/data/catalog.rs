@@ -280,7 +280,9 @@ fn companion_names(stream: StreamId) -> [String; 5] {
 }
 
 /// The stream whose companion would have this name.
-fn owner_of(name: &str) -> Option<StreamId> {
+#[doc(hidden)]
+#[must_use]
+pub fn owner_of(name: &str) -> Option<StreamId> {
     let number = COMPANION_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))?;
     number.parse().ok().filter(|id: &u64| id.to_string() == number).map(StreamId)
 }

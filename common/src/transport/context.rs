@@ -30,7 +30,7 @@ impl Context {
         Self {
             events,
             inbound_budget: Arc::new(Semaphore::new(options.inbound_bytes_max)),
-            buffers: frame::buffers(),
+            buffers: frame::buffers(2 * options.inbound_bytes_max.max(options.frame_bytes_max)),
             slots: Arc::new(Semaphore::new(options.connections_max)),
             dials: Arc::new(Semaphore::new(options.connections_max)),
             tcp: Connections::new(),

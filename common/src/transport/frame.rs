@@ -11,10 +11,12 @@
 
 use core::ops::RangeInclusive;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::wire::{FRAME_HEADER_BYTES, Frame};
+use crate::wire::{FRAME_HEADER_BYTES, Frame, is_for_proxy_from_client};
 use crate::{Lent, Payload, Pool};
 
 /// No frame is shorter than its header.
@@ -53,10 +55,16 @@ const KEPT_FRAME_BYTES: RangeInclusive<usize> = KEPT_BYTES / 2..=KEPT_BYTES;
 const IDLE_MAX: usize = 4;
 
 /// Memory for large frames.
-pub(super) type Buffers = Pool<Vec<u8>>;
+#[derive(Clone, Debug)]
+pub(super) struct Buffers {
+    pool: Pool<Vec<u8>>,
+    /// For the large commits that are still arriving, on all connections.
+    commit_bytes: Arc<Semaphore>,
+}
 
-pub(super) fn buffers() -> Buffers {
-    Pool::new(IDLE_MAX)
+pub(super) fn buffers(commit_bytes_max: usize) -> Buffers {
+    let commit_bytes = Semaphore::new(commit_bytes_max).into();
+    Buffers { pool: Pool::new(IDLE_MAX), commit_bytes }
 }
 
 impl From<Bytes> for Frame {
@@ -112,6 +120,10 @@ pub(super) struct Cutter {
     frame_bytes_max: usize,
     /// The start of a frame whose end has not come yet.
     partial: Lent<Vec<u8>>,
+    /// Counts `partial`, if that is a large commit.
+    permit: Option<OwnedSemaphorePermit>,
+    /// The rest of a commit that is being dropped.
+    skipped_bytes: usize,
     buffers: Buffers,
 }
 
@@ -129,7 +141,7 @@ impl Cutter {
             frame_bytes_max >= FRAME_BYTES_MIN,
             "frames of at most {frame_bytes_max} bytes leave no room for a header"
         );
-        Self { frame_bytes_max, partial: Lent::default(), buffers }
+        Self { frame_bytes_max, partial: Lent::default(), permit: None, skipped_bytes: 0, buffers }
     }
 
     /// Takes the next bytes of the lane; whole frames go to `frames`.
@@ -138,7 +150,7 @@ impl Cutter {
         mut chunk: Bytes,
         frames: &mut Vec<Bytes>,
     ) -> Result<(), BadLength> {
-        if !self.partial.is_empty() && !self.complete_partial(&mut chunk, frames)? {
+        if self.is_inside_frame() && !self.complete_partial(&mut chunk, frames)? {
             assert!(chunk.is_empty(), "{} bytes were left behind a part", chunk.len());
             return Ok(());
         }
@@ -162,7 +174,7 @@ impl Cutter {
         mut chunk: &[u8],
         frames: &mut Vec<Bytes>,
     ) -> Result<(), BadLength> {
-        if !self.partial.is_empty() && !self.complete_partial(&mut chunk, frames)? {
+        if self.is_inside_frame() && !self.complete_partial(&mut chunk, frames)? {
             return Ok(());
         }
         self.push(Bytes::copy_from_slice(chunk), frames)
@@ -170,7 +182,7 @@ impl Cutter {
 
     /// Whether a frame has begun and not ended.
     pub(super) fn is_inside_frame(&self) -> bool {
-        !self.partial.is_empty()
+        !self.partial.is_empty() || self.skipped_bytes > 0
     }
 
     /// Moves bytes from the chunk to the partial frame until it is whole. False: it is not yet.
@@ -179,10 +191,18 @@ impl Cutter {
         chunk: &mut impl Buf,
         frames: &mut Vec<Bytes>,
     ) -> Result<bool, BadLength> {
+        if self.skipped_bytes > 0 {
+            return Ok(self.skip(chunk));
+        }
         let prefix_missing = LENGTH_BYTES.saturating_sub(self.partial.len());
         self.take(chunk, prefix_missing);
         let Some(frame_bytes) = self.frame_bytes(&self.partial)? else { return Ok(false) };
         let missing = frame_bytes - self.partial.len();
+        if frame_bytes > PARTIAL_BYTES && !self.admits(missing.min(chunk.remaining())) {
+            self.partial = Lent::default();
+            self.skipped_bytes = missing;
+            return Ok(self.skip(chunk));
+        }
         if self.partial.capacity() < self.partial.len() + missing.min(chunk.remaining()) {
             self.enlarge_partial(frame_bytes);
         }
@@ -196,7 +216,30 @@ impl Cutter {
             return Ok(false);
         }
         frames.push(Bytes::from_owner(core::mem::take(&mut self.partial)));
+        self.permit = None;
         Ok(true)
+    }
+
+    /// A large commit without room is dropped, and its client times out as after any lost message. Waiting
+    /// would only move its bytes to QUIC's buffers.
+    fn admits(&mut self, further_bytes: usize) -> bool {
+        if !is_for_proxy_from_client(&self.partial) {
+            return true;
+        }
+        let earlier = self.permit.take();
+        let budget = Arc::clone(&self.buffers.commit_bytes);
+        let Ok(further) = budget.try_acquire_many_owned(further_bytes as u32) else { return false };
+        let permit = self.permit.insert(further);
+        earlier.into_iter().for_each(|earlier| permit.merge(earlier));
+        true
+    }
+
+    /// Returns whether the dropped frame has ended.
+    fn skip(&mut self, chunk: &mut impl Buf) -> bool {
+        let bytes = self.skipped_bytes.min(chunk.remaining());
+        chunk.advance(bytes);
+        self.skipped_bytes -= bytes;
+        self.skipped_bytes == 0
     }
 
     fn enlarge_partial(&mut self, frame_bytes: usize) {
@@ -205,7 +248,7 @@ impl Cutter {
         if is_slow || !KEPT_FRAME_BYTES.contains(&frame_bytes) {
             return self.partial.reserve_exact((frame_bytes - come).min(come * PARTIAL_GROWTH));
         }
-        let mut kept = self.buffers.take(|| Vec::with_capacity(KEPT_BYTES));
+        let mut kept = self.buffers.pool.take(|| Vec::with_capacity(KEPT_BYTES));
         kept.clear();
         kept.extend_from_slice(&self.partial);
         self.partial = kept;
@@ -234,6 +277,30 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn only_a_large_commit_without_room_is_dropped() {
+        let of_roles = |bytes, from| {
+            let mut frame = frame(bytes, 0);
+            frame[14..18].copy_from_slice(&[from, 0, 3, 0]);
+            frame
+        };
+        let received = |cutter: &mut Cutter, bytes: &[u8]| {
+            let mut frames = Vec::new();
+            bytes.chunks(7000).for_each(|chunk| cutter.push_copy(chunk, &mut frames).unwrap());
+            Vec::from_iter(frames.iter().map(Bytes::len))
+        };
+        let shared = buffers(500_000);
+        let [mut first, mut second] = [(); 2].map(|()| Cutter::new(1 << 20, shared.clone()));
+        let (client, log_server) = (6, 5);
+        assert!(received(&mut first, &of_roles(900_000, client)[..400_000]).is_empty());
+        let frames =
+            [of_roles(300_000, client), of_roles(9000, client), of_roles(400_000, log_server)];
+        assert_eq!(received(&mut second, &frames.concat()), [9000, 400_000]);
+        drop(first);
+        assert_eq!(received(&mut second, &frames.concat()), [300_000, 9000, 400_000]);
+        assert_eq!(shared.commit_bytes.available_permits(), 500_000);
+    }
+
     fn frame(bytes: usize, fill: u8) -> Vec<u8> {
         let mut frame = vec![fill; bytes];
         frame[..4].copy_from_slice(&(bytes as u32).to_le_bytes());
@@ -255,7 +322,7 @@ mod tests {
             let sent: Vec<Vec<u8>> =
                 sizes.iter().enumerate().map(|(i, &bytes)| frame(bytes, i as u8)).collect();
             let mut wire = Bytes::from(sent.concat());
-            let mut cutter = Cutter::new(700, buffers());
+            let mut cutter = Cutter::new(700, buffers(0));
             let mut got = Vec::new();
             for cut in cuts.iter().cycle() {
                 if wire.is_empty() {
@@ -325,7 +392,7 @@ mod tests {
     fn a_frame_inside_one_chunk_is_not_copied() {
         let chunk = Bytes::from([frame(64, 1), frame(80, 2)].concat());
         let mut got = Vec::new();
-        Cutter::new(100, buffers()).push(chunk.clone(), &mut got).unwrap();
+        Cutter::new(100, buffers(0)).push(chunk.clone(), &mut got).unwrap();
         assert_eq!(got.len(), 2);
         assert_eq!(got[1].as_ptr(), chunk[64..].as_ptr());
     }
@@ -334,10 +401,10 @@ mod tests {
     fn lengths_outside_the_limits_are_refused() {
         for bytes in [0usize, FRAME_BYTES_MIN - 1, 101, u32::MAX as usize] {
             let chunk = Bytes::copy_from_slice(&(bytes as u32).to_le_bytes());
-            let refused = Cutter::new(100, buffers()).push(chunk.clone(), &mut Vec::new());
+            let refused = Cutter::new(100, buffers(0)).push(chunk.clone(), &mut Vec::new());
             assert_eq!(refused, Err(BadLength { frame_bytes: bytes, frame_bytes_max: 100 }));
 
-            let mut byte_by_byte = Cutter::new(100, buffers());
+            let mut byte_by_byte = Cutter::new(100, buffers(0));
             let refused: Vec<_> = (0..4)
                 .map(|i| byte_by_byte.push(chunk.slice(i..=i), &mut Vec::new()).is_err())
                 .collect();

@@ -6,6 +6,8 @@ pub mod cluster_node;
 pub mod connect;
 pub mod escape;
 pub mod exit;
+#[doc(hidden)]
+pub mod memory;
 pub mod output;
 pub mod process;
 mod secret;

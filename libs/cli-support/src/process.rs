@@ -42,7 +42,7 @@ pub fn peak_rss_bytes() -> Option<u64> {
     Some(kib.trim().parse::<u64>().ok()? * 1024)
 }
 
-fn rss_bytes() -> Option<u64> {
+pub(crate) fn rss_bytes() -> Option<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)

@@ -211,7 +211,7 @@ mod tests {
     fn a_chunk_that_is_unknown_or_out_of_place_is_refused() {
         let open = Control::Open { idle: Duration::ZERO }.encode();
         for bad in [&[6, 0, 0, 0][..], &[0, 1, 0, 0], &[5, 3, 0, 0], &[5, 5, 2, 0], &open] {
-            let stop = Decoder::new(1000, &buffers()).push(bad);
+            let stop = Decoder::new(1000, &buffers(0)).push(bad);
             assert!(
                 matches!(stop, Err(Stop::Invalid(CloseReason::Protocol(_)))),
                 "{bad:?}: {stop:?}"
@@ -240,7 +240,7 @@ mod tests {
                 wire.extend(KEEP_ALIVE);
             }
             wire.extend(Control::close(CloseCode::REPLACED, "bye").encode());
-            let mut decoder = Decoder::new(3000, &buffers());
+            let mut decoder = Decoder::new(3000, &buffers(0));
             let stop = wire.chunks(read_bytes).try_for_each(|read| decoder.push(read));
             prop_assert_eq!(stop, Err(Stop::Closed(CloseCode::REPLACED, b"bye".to_vec())));
             prop_assert_eq!(decoder.frames, expected);
