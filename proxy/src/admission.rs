@@ -307,6 +307,8 @@ impl Proxy {
         let refusal = self.refuse_admission(cx, from, &request, &form, open).or(over_budget);
         if self.log_servers.iter().all(|server| server.state != LogState::Full) {
             self.admission.reserve_used_bytes = 0;
+        } else if refusal.is_none() && self.shrinks_tables(&request) {
+            self.table_space.count(cx.now, &request);
         } else if refusal.is_none() {
             self.admission.reserve_used_bytes += metered_bytes(self.catalog.get(), &request);
         }
@@ -388,9 +390,16 @@ impl Proxy {
         let leaves_record = !request.sections.is_empty() || request.id.is_some();
         let full = self.log_servers.iter().find(|server| server.state == LogState::Full);
         if let (Some(full), true, CommitKind::User) = (full, leaves_record, request.kind)
+            && !self.shrinks_tables(request)
             && !makes_room(knobs, self.catalog.get(), self.admission.reserve_used_bytes, request)
         {
             let detail = format!("log server {} is out of disk space", full.endpoint.node);
+            return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));
+        }
+        if let Some(table) = self.full_table(request) {
+            let name = self.catalog.get().name(table).unwrap_or_default();
+            let detail =
+                format!("table {name:?} takes only deletes until its compaction has space");
             return Some(Refusal::later(Code::DiskFull, detail, RETRY_AFTER_MS));
         }
         if let Some(order) = request.lane

@@ -78,6 +78,7 @@ mod resolve;
 mod settle;
 mod stall;
 mod status;
+mod table_space;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -110,6 +111,7 @@ use settle::Settlements;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::catalog::server::CatalogServer;
+    pub use crate::table_space::SpaceReport;
 }
 
 /// A zero-delay timer: it fires after the current burst of requests, and lets the next batch close.
@@ -170,6 +172,7 @@ pub struct Proxy {
     probed_at: BTreeMap<NodeId, Time>,
     /// Set while this node reaches fewer replicas than `min_replicas`.
     replica_shortage: Option<Refusal>,
+    table_space: table_space::TableSpace,
 }
 
 impl Proxy {
@@ -212,6 +215,7 @@ impl Proxy {
             key_arena: bytes::BytesMut::new(),
             probed_at: BTreeMap::new(),
             replica_shortage: None,
+            table_space: Default::default(),
         }
     }
 

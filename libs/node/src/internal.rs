@@ -13,6 +13,8 @@ use common::{
     Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, Note, Peer, Prng, Time, WallTime,
 };
 
+pub use proxy::internal::SpaceReport;
+
 pub use crate::report::status;
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
 
@@ -26,6 +28,13 @@ pub fn catalog_snapshot(node: &Node) -> Option<CatalogSnapshot> {
 #[must_use]
 pub fn catalog(node: &Node) -> Option<CatalogReplica> {
     node.catalog.loaded_replica().cloned()
+}
+
+/// `None` unless the node's log is open.
+#[must_use]
+pub fn space(node: &Node, knobs: &Knobs) -> Option<::status::Space> {
+    let (used_bytes, free_bytes) = node.log_server.used_and_writable_bytes(knobs.segment_bytes)?;
+    Some(::status::Space { used_bytes, free_bytes })
 }
 
 /// Saves a node that has not started yet from reading the whole catalog. Any snapshot is safe.
@@ -73,7 +82,11 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
         }
         Input::WaitingForSpace(is_waiting) => node
             .with_log_server(s, |log_server, cx| log_server.set_waiting_for_space(cx, is_waiting)),
+        Input::MeasureSpace => {
+            node.with_log_server(s, |log_server, cx| log_server.measure_space(cx))
+        }
         // The remaining inputs step no role.
+        Input::Space(report) => return node.report_space(s.now, &report),
         Input::CpuTime(cpu_time) => return node.stalls.cpu_time = cpu_time,
         Input::IdScope(client, scope) => {
             node.id_scopes.insert(client, scope);
@@ -116,6 +129,10 @@ pub enum Input {
     OldPeer(Peer),
     /// While the disk driver waits for space, writers get `disk_full`.
     WaitingForSpace(bool),
+    /// Lets the log notice space that was freed or taken since it has created a file.
+    MeasureSpace,
+    /// For proxies that are not running in a job, about once a second.
+    Space(SpaceReport),
     /// The CPU time of the process. It precedes each timer of the node itself.
     CpuTime(Duration),
     /// The scope of a client's idempotency ids, until it disconnects.

@@ -15,7 +15,7 @@ use common::{
 use proxy::Proxy;
 
 use crate::Node;
-use crate::internal::{Action, Context};
+use crate::internal::{Action, Context, SpaceReport};
 
 /// What an event or open request adds to the load, beside its records.
 const EVENT_BYTES: u64 = 4 << 10;
@@ -105,6 +105,13 @@ impl Node {
         let mut all = self.hosted.iter().flat_map(|hosted| hosted.proxies.values());
         if let Some(proxy) = all.find_map(|of| of.proxy.as_deref()) {
             self.catalog.share_with(proxy);
+        }
+    }
+
+    pub(crate) fn report_space(&mut self, now: Time, report: &SpaceReport) {
+        let all = self.hosted.iter_mut().flat_map(|hosted| hosted.proxies.values_mut());
+        for proxy in all.filter_map(|of| of.proxy.as_deref_mut()) {
+            proxy.report_space(now, report.clone());
         }
     }
 

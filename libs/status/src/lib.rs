@@ -46,6 +46,9 @@ objects! {
         ready: bool,
         not_ready_reason: Option<String>,
         disk: Disk,
+        /// `None` while the log is not open, and from 0.3.0.
+        space: Option<Space> [summary],
+        memory: Option<Memory> [summary],
         counters: Counters [summary],
         register: Option<Register> [summary],
         cluster: Option<Cluster> [summary],

@@ -15,6 +15,10 @@ objects! {
         log: LogWrites,
     }
 
+    struct Space { used_bytes: u64 [summary], free_bytes: u64 [summary] }
+
+    struct Memory { budget_bytes: u64 [summary], resident_bytes: u64 [summary] }
+
     struct LogWrites { commit_groups: u64, flushes: u64, kernel_writes: u64, bytes_written: u64 }
 
     struct Counters {
@@ -74,6 +78,7 @@ objects! {
         overdue: Vec<OverdueCursor>,
         abandoned_consumers: u64 [summary],
         abandoned: Vec<AbandonedConsumer>,
+        full_tables: Vec<u64> [summary],
         audit_differs: bool,
         last_error: Option<String>,
     }

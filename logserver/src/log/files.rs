@@ -18,6 +18,8 @@ const FULL_RETRY: Duration = Duration::from_millis(500);
 const SPARES_KEPT: u64 = 2;
 /// The allowance for both meta slots in the smallest log. They grow with the number of trimmed streams.
 const META_BYTES: u64 = 64 << 10;
+/// Estimates leave this part of a segment to its footer.
+const FOOTER_DIVISOR: u64 = 16;
 
 /// The disk space that a log needs to accept commits: the previous, active and next segments, the spares
 /// without which it counts as full, and the meta.
@@ -81,6 +83,15 @@ impl Log {
             LogState::Full => 0,
             _ => self.files.free_bytes.saturating_sub(SPARES_KEPT * cx.knobs.segment_bytes),
         }
+    }
+
+    /// The bytes that commits can still write without the reserved segments.
+    pub(crate) fn writable_bytes(&self, segment_bytes: u64) -> u64 {
+        let active = self.appender.active().and_then(|id| self.store.segments().get(&id));
+        let rest = active
+            .map_or(0, |of| of.file_bytes.saturating_sub(of.at + of.file_bytes / FOOTER_DIVISOR));
+        let count = self.files.unused_count(segment_bytes).checked_sub(SPARES_KEPT);
+        count.map_or(0, |count| (count * segment_bytes).saturating_add(rest))
     }
 
     /// Allows another attempt to create a spare.
@@ -292,10 +303,14 @@ impl Files {
     /// Whether the log is open, but knows of no room for a segment besides the reserved ones. The next
     /// attempts to create a spare end this state.
     pub(super) fn may_be_full(&self, segment_bytes: u64) -> bool {
+        self.state == LogState::Open && self.unused_count(segment_bytes) <= SPARES_KEPT
+    }
+
+    /// The empty segments that exist, or fit into the free space.
+    fn unused_count(&self, segment_bytes: u64) -> u64 {
         let count =
             self.spares.len() + self.recycling.len() + usize::from(self.next != Next::Missing);
-        self.state == LogState::Open
-            && count as u64 + self.free_bytes / segment_bytes <= SPARES_KEPT
+        count as u64 + self.free_bytes / segment_bytes
     }
 
     pub(super) const fn next_is_ready(&self) -> bool {

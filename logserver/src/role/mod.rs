@@ -243,6 +243,23 @@ impl LogServer {
         }
     }
 
+    /// The bytes of the log's segments, and those that commits can still write. `None` unless it is open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_and_writable_bytes(&self, segment_bytes: u64) -> Option<(u64, u64)> {
+        let writable =
+            if self.is_waiting_for_space { 0 } else { self.log.writable_bytes(segment_bytes) };
+        self.log.is_open().then(|| (self.log.store().file_bytes(), writable))
+    }
+
+    /// Starts to read the free space. A full log keeps trying to create a file instead.
+    #[doc(hidden)]
+    pub fn measure_space(&mut self, cx: &mut Cx<'_>) {
+        if self.log.is_open() && self.state() == LogState::Open {
+            self.log.measure_space(cx);
+        }
+    }
+
     fn state(&self) -> LogState {
         if self.is_waiting_for_space { LogState::Full } else { self.log.state() }
     }

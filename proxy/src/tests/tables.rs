@@ -1,12 +1,14 @@
 //! Tables and internal streams, written by clients that know nothing of them.
 
 use common::catalog::{Catalog, Kind};
+use common::message::LogState;
 use common::retention::{Change, Policy};
 use common::table::conflict_key;
 use common::{Code, KeyRange, Ranges};
 
 use super::cases::{code, is_committed};
 use super::*;
+use crate::internal::SpaceReport;
 
 const SUBJECT: StreamId = StreamId(40);
 const RANGES_MAX: u64 = 64;
@@ -89,5 +91,37 @@ fn only_managed_changes_remove_records() {
             code(&Cluster::with(kind).write(StreamId::RETENTION, vec![record.clone()]))
         });
         assert_eq!(codes, allowed.map(|is| (!is).then_some(Code::SystemStream)), "{record:?}");
+    }
+}
+
+#[test]
+fn a_full_log_admits_deletes_within_its_reported_space() {
+    for (kind, admitted_count) in [(Kind::Table, 2), (Kind::Plain, 0)] {
+        let mut cluster = Cluster::with(kind);
+        cluster.world.logs[0].state = LogState::Full;
+        cluster.world.run_for(300);
+        let node = cluster.world.proxies[0].log_servers[0].endpoint.node;
+        let report = SpaceReport { full_logs: [(node, 14_000)].into(), ..<_>::default() };
+        let delete =
+            |cluster: &mut Cluster| code(&cluster.write(SUBJECT, vec![Record::delete("k")]));
+        assert_eq!(delete(&mut cluster), Some(Code::DiskFull));
+        for _report in 0..2 {
+            cluster.world.proxies[0].report_space(cluster.world.now, report.clone());
+            let mixed = vec![Record::delete("k"), Record::put("k", "v")];
+            assert_eq!(code(&cluster.write(SUBJECT, mixed)), Some(Code::DiskFull));
+            assert_eq!((0..5).filter(|_| delete(&mut cluster).is_none()).count(), admitted_count);
+            cluster.world.run_for(4000);
+        }
+    }
+}
+
+#[test]
+fn a_full_table_takes_only_deletes() {
+    let mut cluster = Cluster::with(Kind::Table);
+    for (table, of_put) in [(SUBJECT, Some(Code::DiskFull)), (StreamId(41), None)] {
+        let report = SpaceReport { full_tables: [table].into(), ..<_>::default() };
+        cluster.world.proxies[0].report_space(cluster.world.now, report);
+        assert_eq!(code(&cluster.write(SUBJECT, vec![Record::put("k", "v")])), of_put);
+        assert!(is_committed(&cluster.write(SUBJECT, vec![Record::delete("k")])));
     }
 }
