@@ -374,6 +374,7 @@ impl Session {
         let error = match taken {
             Ok(true) => {
                 self.ready.insert(Item::Puller(puller));
+                self.limit_prefetch(cx, puller);
                 return;
             }
             // The server made no progress and may not have waited. Back off to avoid a busy loop.
@@ -422,6 +423,22 @@ impl Session {
             self.renew_patience(cx, next.key);
         }
         self.pullers.get_mut(&puller)
+    }
+
+    /// A node's own session pulls for many consumers, which may all stall. Beyond its share of the memory,
+    /// it drops a response that nobody waits for.
+    fn limit_prefetch(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
+        const BYTES_MAX: usize = 256 << 20;
+        const SMALL_BYTES: u64 = 32 << 10;
+        let bytes = |of: &Puller| of.groups.iter().map(|group| group.fetched_bytes).sum::<u64>();
+        let (found, memory) = (&self.pullers[&puller], cx.knobs.memory);
+        if memory.bytes().is_some()
+            && found.waiter.is_none()
+            && bytes(found) > SMALL_BYTES
+            && self.pullers.values().map(bytes).sum::<u64>() > memory.share(BYTES_MAX) as u64
+        {
+            self.dissolve_groups(cx, puller);
+        }
     }
 
     fn rest_puller(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
