@@ -77,6 +77,7 @@ pub mod internal {
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::last_cursors_catalog;
     pub use crate::snapshot::partitions::TemporaryDirectory;
+    pub use crate::snapshot::space::LogSpace;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
     pub use crate::unseen::unseen_streams;
 }

@@ -295,6 +295,11 @@ impl Session {
         self.submit(cx, call, Task::Request(Ask::Rows(Box::new(read))));
     }
 
+    /// The connected log servers that store a stream.
+    pub(crate) fn replicas_of(&self, stream: StreamId) -> Vec<NodeId> {
+        self.cluster.holders(stream).iter().map(|server| server.node).collect()
+    }
+
     /// Whether this session would ask `node` for the rows of `table`.
     #[must_use]
     pub fn is_table_server(&self, node: NodeId, table: StreamId) -> bool {

@@ -10,14 +10,16 @@ use common::retention::{Policy, managed};
 use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
 
 use super::index::Input;
-use super::keys::Status;
 use super::partitions::TemporaryDirectory;
+use super::selection::Selection;
 use super::{Head, Scan, Snapshot, describe, format};
 use crate::handle::SessionHandle;
-use crate::{Error, RecordRun, Transaction, conflict_key};
+use crate::{Error, PullFrom, RecordRun, Transaction, conflict_key};
 
 /// Each manifest lists all chunks, so chunks are freed only once they are this part of a snapshot.
 const DROPPED_DIVISOR: usize = 16;
+/// A proxy admits further chunks to a full log only once its reports of free space have caught up.
+const FULL_LOG_WAITS_MAX: u32 = 10;
 
 /// Settings of one compaction.
 #[derive(Clone, Debug)]
@@ -43,6 +45,8 @@ pub struct Compaction {
     pub chunk_bytes: usize,
     /// Whether to write a snapshot even without new records, to drop tombstones. Default: no.
     pub rewrites: bool,
+    /// A larger snapshot fails with [`Code::DiskFull`] before it is written. That check takes another pass.
+    pub(crate) bytes_max: Option<u64>,
 }
 
 impl Default for Compaction {
@@ -57,6 +61,7 @@ impl Default for Compaction {
             temporary_directory: None,
             chunk_bytes: 1 << 20,
             rewrites: false,
+            bytes_max: None,
         }
     }
 }
@@ -68,6 +73,7 @@ impl Compaction {
         let defaults = Self::default();
         Self {
             chunk_bytes: defaults.chunk_bytes.min(knobs.transaction_bytes_max as usize / 16),
+            key_bytes_max: knobs.memory.share(defaults.key_bytes_max),
             ..defaults
         }
     }
@@ -205,23 +211,26 @@ impl<'a> Writer<'a> {
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
         let input = Input { handle: self.handle, previous, through: self.new.through };
-        let (mut keys, last_offset) = input.index(self.settings).await?;
+        let (keys, last_offset) = input.index(self.settings).await?;
 
         let (marked, since) = previous.compacted_since;
         let is_mark_over = since.0 <= self.settings.tombstones_through;
         let tombstones_from = if is_mark_over { marked.min(first_offset) } else { Offset::ZERO };
+        let mut selection = Selection {
+            keys,
+            expired_through: self.settings.expired_through,
+            tombstones_from,
+            offsets: self.new.start_offset..=last_offset,
+        };
+        if let Some(bytes_max) = self.settings.bytes_max {
+            selection.check_size(&input, bytes_max).await?;
+        }
         let mut scan = Scan::new(self.handle, previous, self.new.through).await?;
         while let Some(runs) = scan.next().await? {
             for run in &runs {
                 for record in run.records() {
                     let (offset, record) = record?;
-                    let is_live = match keys.next_status(offset, &record) {
-                        Status::Superseded => false,
-                        Status::Needed => run.position.version > self.settings.expired_through,
-                        Status::Tombstone => offset >= tombstones_from,
-                    };
-                    // The last record always stays, so that a reader's position reaches the end.
-                    if (is_live && offset >= self.new.start_offset) || offset == last_offset {
+                    if selection.keeps(run, offset, &record) {
                         self.push(run, offset, record.encoded).await?;
                     }
                 }
@@ -262,13 +271,29 @@ impl<'a> Writer<'a> {
         Ok((self.head.last_version, commit_time))
     }
 
-    /// Tries twice, so that a recovery does not waste the chunks written so far.
+    /// Repeats a commit, so that neither a recovery nor a full log wastes the chunks written so far.
     async fn append(&mut self, value: Vec<u8>) -> Result<WallTime, Error> {
         let value = bytes::Bytes::from(value);
-        match self.try_append(value.clone()).await {
-            Err(error) if error.code() == Code::TooOld => self.try_append(value).await,
-            result => result,
+        let mut waits_left = self.settings.bytes_max.map_or(0, |_| FULL_LOG_WAITS_MAX);
+        loop {
+            match self.try_append(value.clone()).await {
+                Err(error) if error.code() == Code::TooOld => return self.try_append(value).await,
+                Err(error) if error.code() == Code::DiskFull && waits_left > 0 => {
+                    waits_left -= 1;
+                    self.wait_a_second().await?;
+                }
+                result => return result,
+            }
         }
+    }
+
+    /// By the log's versions, because a session's handle has no clock.
+    async fn wait_a_second(&self) -> Result<(), Error> {
+        let now = self.handle.read_version().await?;
+        let then = now.plus(self.handle.with(|_, cx| cx.knobs.versions_per_second).await?);
+        let mut reader = self.handle.reader(PullFrom::after(vec![self.new.store], now)).await?;
+        while reader.next(then).await?.through < then {}
+        Ok(())
     }
 
     async fn try_append(&mut self, value: bytes::Bytes) -> Result<WallTime, Error> {

@@ -20,6 +20,8 @@ use crate::{Error, RecordRun};
 const FORMAT: u8 = 1;
 const CHUNK: u8 = b'c';
 const MANIFEST: u8 = b'm';
+/// Of an entry, before its record.
+pub(super) const ENTRY_HEADER_BYTES: u64 = 26;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Stored {

@@ -89,6 +89,11 @@ impl KeyMap {
         found.unwrap_or_else(|| self.status_in_range(offset, record))
     }
 
+    /// Lets the last pass run again.
+    pub(super) const fn rewind(&mut self) {
+        self.index = 0;
+    }
+
     fn insert(&mut self, offset: Offset, record: &RecordRef<'_>) {
         match record.op {
             Op::Append => {}

@@ -16,6 +16,9 @@ mod index;
 mod keys;
 mod manifest;
 pub(crate) mod partitions;
+mod progress;
+mod selection;
+pub(crate) mod space;
 pub(crate) mod table_reader;
 mod tables;
 

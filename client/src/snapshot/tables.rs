@@ -9,23 +9,14 @@ use std::collections::BTreeMap;
 
 use common::ages::VersionAges;
 use common::internal::Selector;
-use common::message::StreamState;
 use common::{Offset, StreamId, Version};
 
+use super::Compaction;
 use super::partitions::TemporaryDirectory;
-use super::{Compaction, Snapshot, bytes_from, compact};
+use super::progress::{Pass, Progress};
+use super::space::LogSpace;
 use crate::Error;
 use crate::handle::SessionHandle;
-
-/// A table that keeps failing is tried every 2^this passes: each attempt's chunks stay until one succeeds.
-const DOUBLINGS_MAX: u32 = 9;
-/// See [`TableCompactor::lag_max`].
-const LAG_UNIT_BYTES: u64 = 16 << 20;
-const LAG_FACTOR_MAX: u64 = 24;
-/// A table is busy if its snapshot is larger than this, and too recent to trim the stream up to it.
-const BUSY_BYTES_MIN: u64 = 4 << 20;
-/// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
-const BUSY_FACTOR: u64 = 8;
 
 /// Settings, and what is known of each table.
 #[derive(Debug)]
@@ -43,20 +34,10 @@ pub struct TableCompactor {
     /// See [`Compaction::temporary_directory`].
     #[doc(hidden)]
     pub temporary_directory: Option<TemporaryDirectory>,
+    /// The caller keeps it current. Default: unlimited.
+    #[doc(hidden)]
+    pub space: LogSpace,
     tables: BTreeMap<StreamId, Progress>,
-}
-
-#[derive(Debug, Default)]
-struct Progress {
-    /// The newest snapshot known; another client may have written a later one.
-    snapshot: Snapshot,
-    /// The table's last version when it was first seen to have records after that snapshot.
-    dirty_since: Version,
-    /// A snapshot below this version is too old.
-    overdue: Version,
-    reader_offset: Option<Offset>,
-    failures: u32,
-    passes_to_skip: u32,
 }
 
 impl Default for TableCompactor {
@@ -67,6 +48,7 @@ impl Default for TableCompactor {
             tombstone_retention: Duration::from_hours(1),
             lag_max: None,
             temporary_directory: None,
+            space: LogSpace::default(),
             tables: BTreeMap::new(),
         }
     }
@@ -118,6 +100,13 @@ impl TableCompactor {
             temporary_directory: self.temporary_directory.clone(),
             ..Compaction::within(&knobs)
         };
+        let mut pass = Pass {
+            handle,
+            settings,
+            dirty_bytes_min: self.dirty_bytes_min,
+            logs: &self.space,
+            reserved_bytes: self.tables.values().map(Progress::reserved_bytes).sum(),
+        };
         let mut failed = Vec::new();
         for some in tables.chunks(knobs.pull_streams_max as usize) {
             for state in handle.describe_at(some.to_vec(), Version::ZERO).await? {
@@ -126,82 +115,20 @@ impl TableCompactor {
                 if let Some(lag_max) = self.lag_max {
                     progress.note_lag(&state, ages, lag_max);
                 }
-                if progress.passes_to_skip > 0 {
-                    progress.passes_to_skip -= 1;
-                } else if let Err(error) = progress
-                    .advance(handle, &state, &settings, self.dirty_bytes_min, &mut defer)
-                    .await
-                {
-                    progress.failures = DOUBLINGS_MAX.min(progress.failures + 1);
-                    progress.passes_to_skip = (1 << progress.failures) - 1;
+                pass.reserved_bytes -= progress.reserved_bytes();
+                if let Err(error) = progress.advance(&pass, &state, &mut defer).await {
+                    progress.note_failure(&error);
                     failed.push((state.stream, error));
                 }
+                pass.reserved_bytes += progress.reserved_bytes();
             }
         }
         Ok(failed)
     }
-}
 
-impl Progress {
-    fn note_lag(&mut self, state: &StreamState, ages: &VersionAges, lag_max: Duration) {
-        if self.dirty_since <= self.snapshot.through {
-            self.dirty_since = state.last_version;
-        }
-        let factor = (self.snapshot.bytes / LAG_UNIT_BYTES).clamp(1, LAG_FACTOR_MAX);
-        if self.dirty_since <= ages.older_than(lag_max.saturating_mul(factor as u32)) {
-            self.overdue = self.dirty_since;
-        }
+    /// The tables that must not grow, or their compaction may never fit.
+    #[doc(hidden)]
+    pub fn full_tables(&self) -> impl Iterator<Item = StreamId> {
+        self.tables.iter().filter(|(_, progress)| progress.is_full).map(|(table, _)| *table)
     }
-
-    async fn advance(
-        &mut self,
-        handle: &SessionHandle,
-        state: &StreamState,
-        settings: &Compaction,
-        dirty_bytes_min: u64,
-        defer: &mut impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        let table = state.stream;
-        let is_due = |snapshot: &Snapshot| {
-            let dirty_bytes_max = dirty_bytes_max(snapshot, settings.trim_through);
-            bytes_from(state, snapshot.end_offset) > dirty_bytes_min.max(dirty_bytes_max)
-                || (snapshot.through < self.overdue && snapshot.end_offset < state.next_offset)
-        };
-        if is_due(&self.snapshot) {
-            self.snapshot = Snapshot::latest(handle, table).await?.unwrap_or_default();
-        }
-        let trim_through = self.snapshot.through.min(settings.trim_through);
-        if is_due(&self.snapshot) {
-            // The next compaction may drop the deletes before this offset.
-            let (marked, _) = self.snapshot.compacted_since;
-            let mut settings = settings.clone();
-            if self.reader_offset.is_some_and(|offset| offset < marked) {
-                settings.tombstones_through = Version::ZERO;
-            }
-            let bytes = self.snapshot.bytes + bytes_from(state, self.snapshot.end_offset);
-            if defer(table, bytes, &settings)? {
-                return Ok(());
-            }
-            self.snapshot = compact(handle, table, &settings).await?.unwrap_or_default();
-        } else if trim_through > state.trimmed_through {
-            self.snapshot.trim_replaced(handle, settings.trim_through).await?;
-        }
-        self.failures = 0;
-        Ok(())
-    }
-}
-
-/// The bytes after a snapshot that make the next one due.
-fn dirty_bytes_max(snapshot: &Snapshot, trim_through: Version) -> u64 {
-    let is_busy = snapshot.bytes > BUSY_BYTES_MIN && snapshot.through > trim_through;
-    snapshot.bytes * if is_busy { BUSY_FACTOR } else { 1 }
-}
-
-#[test]
-fn only_a_large_snapshot_that_frees_nothing_yet_delays_the_next() {
-    let mebibytes = [(4, 9), (5, 9), (5, 10)].map(|(size, trim_through)| {
-        let snapshot = Snapshot { bytes: size << 20, through: Version(10), ..Snapshot::default() };
-        dirty_bytes_max(&snapshot, Version(trim_through)) >> 20
-    });
-    assert_eq!(mebibytes, [4, 40, 5]);
 }

@@ -1,0 +1,238 @@
+//! Decides when one table is compacted and trimmed.
+
+use core::time::Duration;
+
+use common::ages::VersionAges;
+use common::catalog::snapshot_name;
+use common::message::StreamState;
+use common::{Code, Offset, StreamId, Version};
+
+use super::space::{FreeSpace, LogSpace, input_bytes, output_bytes_max};
+use super::{Compaction, Snapshot, bytes_from, compact};
+use crate::Error;
+use crate::handle::SessionHandle;
+
+/// A table that keeps failing is tried every 2^this passes: each attempt's chunks stay until one succeeds.
+const DOUBLINGS_MAX: u32 = 9;
+/// The same for a snapshot that did not fit, and so has written nothing.
+const REFUSED_DOUBLINGS_MAX: u32 = 3;
+/// Such a table is measured again when it has changed, or its limit has grown by this part.
+const GROWTH_DIVISOR: u64 = 16;
+/// Reports of free space may lack the writes of so many passes.
+const REPORT_LAG_PASSES: u32 = 3;
+/// See [`super::TableCompactor::lag_max`].
+const LAG_UNIT_BYTES: u64 = 16 << 20;
+const LAG_FACTOR_MAX: u64 = 24;
+/// A table is busy if its snapshot is larger than this, and too recent to trim the stream up to it.
+const BUSY_BYTES_MIN: u64 = 4 << 20;
+/// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
+const BUSY_FACTOR: u64 = 8;
+
+/// One pass over all tables.
+pub(super) struct Pass<'a> {
+    pub(super) handle: &'a SessionHandle,
+    pub(super) settings: Compaction,
+    pub(super) dirty_bytes_min: u64,
+    pub(super) logs: &'a LogSpace,
+    /// For the compactions of the other tables.
+    pub(super) reserved_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The newest snapshot known; another client may have written a later one.
+    snapshot: Snapshot,
+    /// The table's last version when it was first seen to have records after that snapshot.
+    dirty_since: Version,
+    /// A snapshot below this version is too old.
+    overdue: Version,
+    pub(super) reader_offset: Option<Offset>,
+    failures: u32,
+    passes_to_skip: u32,
+    /// A compaction is due, and may not fit.
+    pub(super) is_full: bool,
+    running: Option<Attempt>,
+    /// The last attempt, if its snapshot did not fit, and the passes until it is repeated anyway.
+    refused: Option<(Attempt, u32)>,
+    /// The most that the last attempt writes, and for how many more passes that is reserved.
+    reservation: (u64, u32),
+}
+
+/// The circumstances in which a compaction began.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    next_offset: Offset,
+    drops_tombstones: bool,
+    space: FreeSpace,
+    bytes_max: Option<u64>,
+}
+
+impl Progress {
+    pub(super) async fn advance(
+        &mut self,
+        pass: &Pass<'_>,
+        state: &StreamState,
+        defer: &mut impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        self.reservation.1 = self.reservation.1.saturating_sub(1);
+        if self.passes_to_skip > 0 {
+            self.passes_to_skip -= 1;
+            self.is_full &= !pass.logs.least().fits(state, &self.snapshot);
+            return Ok(());
+        }
+        let space = self.refresh(pass, state).await?;
+        let (last, trim_through) = (&self.snapshot, pass.settings.trim_through);
+        let is_large = self.is_large(pass, state);
+        let is_urgent = is_large && space.is_urgent(state, last);
+        // The chunks of a running compaction do not count against it.
+        self.is_full = is_urgent && !self.running.map_or(space, |of| of.space).fits(state, last);
+        let is_wanted = if is_urgent || space.is_log_full {
+            // The records that the last snapshot has replaced should go before the next is written.
+            is_large
+                && (last.through <= trim_through || bytes_from(state, last.end_offset) > last.bytes)
+                && (last.end_offset < state.next_offset || self.drops_tombstones(pass))
+        } else {
+            self.is_due(pass, state)
+        };
+        let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, last);
+        if (!is_wanted || bytes_max.is_some())
+            && last.through.min(trim_through) > state.trimmed_through
+        {
+            last.trim_replaced(pass.handle, trim_through).await?;
+        }
+        if is_wanted {
+            let drops_tombstones = self.drops_tombstones(pass);
+            let attempt =
+                Attempt { next_offset: state.next_offset, drops_tombstones, space, bytes_max };
+            return self.compact(pass, state, attempt, defer).await;
+        }
+        self.failures = 0;
+        self.running = None;
+        Ok(())
+    }
+
+    pub(super) fn note_lag(&mut self, state: &StreamState, ages: &VersionAges, lag_max: Duration) {
+        if self.dirty_since <= self.snapshot.through {
+            self.dirty_since = state.last_version;
+        }
+        let factor = (self.snapshot.bytes / LAG_UNIT_BYTES).clamp(1, LAG_FACTOR_MAX);
+        if self.dirty_since <= ages.older_than(lag_max.saturating_mul(factor as u32)) {
+            self.overdue = self.dirty_since;
+        }
+    }
+
+    pub(super) fn note_failure(&mut self, error: &Error) {
+        let ended = self.running.take();
+        let refused = ended.filter(|of| of.bytes_max.is_some() && error.code() == Code::DiskFull);
+        self.refused = refused.zip(Some(1 << DOUBLINGS_MAX));
+        let limit = if self.refused.is_some() { REFUSED_DOUBLINGS_MAX } else { DOUBLINGS_MAX };
+        self.failures = limit.min(self.failures + 1);
+        self.passes_to_skip = (1 << self.failures) - 1;
+        self.reservation = (0, 0);
+    }
+
+    pub(super) const fn reserved_bytes(&self) -> u64 {
+        if self.reservation.1 > 0 { self.reservation.0 } else { 0 }
+    }
+
+    /// Reads the newest snapshot if a compaction may be needed. Returns the space for one.
+    async fn refresh(&mut self, pass: &Pass<'_>, state: &StreamState) -> Result<FreeSpace, Error> {
+        let (handle, table, least) = (pass.handle, state.stream, pass.logs.least());
+        let is_short = least.is_log_full || least.is_urgent(state, &self.snapshot);
+        if self.is_due(pass, state) || (is_short && self.is_large(pass, state)) {
+            self.note_snapshot(Snapshot::latest(handle, table).await?.unwrap_or_default());
+            if least.bytes_max(state, &self.snapshot).is_some() {
+                return pass
+                    .logs
+                    .of(handle, handle.ensure_internal(snapshot_name(table)).await?)
+                    .await;
+            }
+        }
+        Ok(least)
+    }
+
+    async fn compact(
+        &mut self,
+        pass: &Pass<'_>,
+        state: &StreamState,
+        attempt: Attempt,
+        defer: &mut impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        if let Some((refused, passes_left @ 1..)) = &mut self.refused
+            && attempt.repeats(refused)
+        {
+            *passes_left -= 1;
+            return Ok(());
+        }
+        self.refused = None;
+        let limit = self.running.get_or_insert(attempt).bytes_max.unwrap_or(u64::MAX);
+        self.reservation = (output_bytes_max(state, &self.snapshot).min(limit), REPORT_LAG_PASSES);
+        let mut settings = pass.settings.clone();
+        settings.bytes_max = attempt.bytes_max;
+        settings.rewrites = attempt.space.is_log_full;
+        if self.has_lagging_reader() {
+            settings.tombstones_through = Version::ZERO;
+        }
+        if !defer(state.stream, input_bytes(state, &self.snapshot), &settings)? {
+            self.note_snapshot(
+                compact(pass.handle, state.stream, &settings).await?.unwrap_or_default(),
+            );
+            self.failures = 0;
+        }
+        Ok(())
+    }
+
+    fn note_snapshot(&mut self, snapshot: Snapshot) {
+        if snapshot != self.snapshot {
+            self.snapshot = snapshot;
+            self.running = None;
+            self.refused = None;
+        }
+    }
+
+    fn is_due(&self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        let last = &self.snapshot;
+        let dirty_bytes_max = dirty_bytes_max(last, pass.settings.trim_through);
+        bytes_from(state, last.end_offset) > pass.dirty_bytes_min.max(dirty_bytes_max)
+            || (last.through < self.overdue && last.end_offset < state.next_offset)
+    }
+
+    /// Until its snapshot is known, a trimmed table may have any size.
+    fn is_large(&self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        input_bytes(state, &self.snapshot) > pass.dirty_bytes_min
+            || !self.snapshot.covers(state.first_offset)
+    }
+
+    fn drops_tombstones(&self, pass: &Pass<'_>) -> bool {
+        self.snapshot.tombstones_since() <= pass.settings.tombstones_through
+            && !self.has_lagging_reader()
+    }
+
+    /// Whether it has yet to read deletes that the next compaction may drop.
+    fn has_lagging_reader(&self) -> bool {
+        self.reader_offset.is_some_and(|offset| offset < self.snapshot.compacted_since.0)
+    }
+}
+
+impl Attempt {
+    fn repeats(&self, earlier: &Self) -> bool {
+        let limits = self.bytes_max.zip(earlier.bytes_max);
+        (self.next_offset, self.drops_tombstones) == (earlier.next_offset, earlier.drops_tombstones)
+            && limits.is_some_and(|(now, then)| now - now / GROWTH_DIVISOR <= then)
+    }
+}
+
+/// The bytes after a snapshot that make the next one due.
+fn dirty_bytes_max(snapshot: &Snapshot, trim_through: Version) -> u64 {
+    let is_busy = snapshot.bytes > BUSY_BYTES_MIN && snapshot.through > trim_through;
+    snapshot.bytes * if is_busy { BUSY_FACTOR } else { 1 }
+}
+
+#[test]
+fn only_a_large_snapshot_that_frees_nothing_yet_delays_the_next() {
+    let mebibytes = [(4, 9), (5, 9), (5, 10)].map(|(size, trim_through)| {
+        let snapshot = Snapshot { bytes: size << 20, through: Version(10), ..Snapshot::default() };
+        dirty_bytes_max(&snapshot, Version(trim_through)) >> 20
+    });
+    assert_eq!(mebibytes, [4, 40, 5]);
+}
