@@ -223,6 +223,7 @@ async fn run(
         }
         sleep(RETRY).await;
     };
+    let request_bytes = options.config.knobs.memory.share(frames::ALL_BYTES_MAX);
     let server = Rc::new(Server {
         gateway: Gateway::start(
             options.config.clone(),
@@ -230,7 +231,7 @@ async fn run(
             TokioRuntime::new(),
         ),
         connections: Semaphore::new(options.connections_max),
-        request_bytes: Semaphore::new(frames::ALL_BYTES_MAX),
+        request_bytes: Semaphore::new(request_bytes.max(kafka::wire::REQUEST_BYTES_MAX)),
         options,
         credentials,
         policy,

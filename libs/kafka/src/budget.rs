@@ -24,6 +24,11 @@ impl Budget {
         self.bytes_max.saturating_sub(self.used_bytes.get())
     }
 
+    /// Whether it would stay below half its limit with so many bytes more.
+    pub(crate) fn is_half_empty_with(&self, bytes: usize) -> bool {
+        self.free_bytes() > self.bytes_max / 2 + bytes
+    }
+
     /// Succeeds beyond the limit too: callers look at [`Budget::free_bytes`] before they allocate.
     pub(crate) fn reserve(&self, bytes: usize) -> Reservation {
         self.used_bytes.update(|used| used + bytes);

@@ -174,6 +174,8 @@ impl Gateway {
     /// Spawns the background tasks, which run until the runtime is dropped.
     pub fn start(config: Config, session: SessionHandle, runtime: Rc<dyn Runtime>) -> Rc<Self> {
         let store = Store::new(session.clone(), runtime.clone());
+        let memory = config.knobs.memory;
+        let budget = |full_bytes| budget::Budget::new(memory.share(full_bytes));
         let gateway = Rc::new(Self {
             ranges: fetch::Ranges::new(store.clone(), &config.knobs, SNAPSHOT_WAIT),
             config,
@@ -182,16 +184,16 @@ impl Gateway {
             store,
             liveness: brokers::Liveness::default(),
             is_disk_full: false.into(),
-            cursors: fetch::Cursors::default(),
-            batches: fetch::BatchCache::default(),
+            cursors: fetch::Cursors::new(memory),
+            batches: fetch::BatchCache::new(memory),
             compression_retry_at: common::Time::ZERO.into(),
-            session_budget: budget::Budget::new(fetch::SESSIONS_BYTES_MAX),
+            session_budget: budget(fetch::SESSIONS_BYTES_MAX),
             chunk_times: fetch::ChunkTimes::default(),
             groups: groups::Coordinator::default(),
             copies: transactions::Copies::default(),
-            produce_budget: budget::Budget::new(produce::IN_FLIGHT_BYTES_MAX),
-            fetch_budget: budget::Budget::new(fetch::IN_FLIGHT_BYTES_MAX),
-            isolated_budget: budget::Budget::new(fetch::ISOLATED_BYTES_MAX),
+            produce_budget: budget(produce::IN_FLIGHT_BYTES_MAX),
+            fetch_budget: budget(fetch::IN_FLIGHT_BYTES_MAX),
+            isolated_budget: budget(fetch::ISOLATED_BYTES_MAX),
         });
         let session = gateway.session.clone();
         gateway.runtime.spawn(Box::pin(async move {

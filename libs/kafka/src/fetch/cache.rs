@@ -8,6 +8,7 @@ use core::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
+use common::internal::MemoryBudget;
 use common::{Offset, StreamId};
 
 use crate::records::{Codec, FetchedBatch, Timestamps};
@@ -25,7 +26,6 @@ pub(crate) struct Encoding {
     pub(crate) shows_versions: bool,
 }
 
-#[derive(Default)]
 pub(crate) struct BatchCache(RefCell<Entries>);
 
 #[derive(Default)]
@@ -33,6 +33,7 @@ struct Entries {
     batches: BTreeMap<Key, FetchedBatch>,
     oldest_first: VecDeque<Key>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 type Key = (StreamId, Encoding, Offset);
@@ -45,9 +46,13 @@ impl Encoding {
 }
 
 impl BatchCache {
+    pub(crate) fn new(memory: MemoryBudget) -> Self {
+        Self(Entries { bytes_max: memory.share(BYTES_MAX), ..Entries::default() }.into())
+    }
+
     /// The batch must be committed.
     pub(crate) fn insert(&self, stream: StreamId, encoding: Encoding, batch: FetchedBatch) {
-        let Entries { batches, oldest_first, bytes } = &mut *self.0.borrow_mut();
+        let Entries { batches, oldest_first, bytes, bytes_max } = &mut *self.0.borrow_mut();
         let key = (stream, encoding, batch.offsets().start);
         if !batch.has_gaps()
             && let Entry::Vacant(entry) = batches.entry(key)
@@ -55,7 +60,7 @@ impl BatchCache {
             *bytes += entry.insert(batch).0.len() + ENTRY_OVERHEAD_BYTES;
             oldest_first.push_back(key);
         }
-        while *bytes > BYTES_MAX {
+        while bytes > bytes_max {
             let oldest = oldest_first.pop_front().and_then(|key| batches.remove(&key));
             *bytes -= oldest.expect("only entries are counted").0.len() + ENTRY_OVERHEAD_BYTES;
         }
@@ -80,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_oldest_batches_are_dropped_and_those_with_gaps_are_not_kept() {
-        let (cache, stream) = (BatchCache::default(), StreamId(16));
+        let (cache, stream) = (BatchCache::new(MemoryBudget::UNLIMITED), StreamId(16));
         let encoding = Encoding {
             codec: Codec::Zstd,
             timestamps: Timestamps::CreateTime,

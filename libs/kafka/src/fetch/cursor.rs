@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Buf, Bytes};
 use client::snapshot::Snapshot;
 use client::{Block, PullFrom, RecordRun};
+use common::internal::MemoryBudget;
 use common::internal::{has_kafka_batches, kafka_batch, kafka_batches};
 use common::message::Place;
 use common::packed::raw_bytes;
@@ -239,13 +240,11 @@ impl Gateway {
     }
 }
 
-impl Default for Cursors {
-    fn default() -> Self {
-        Self { cached: RefCell::default(), budget: Budget::new(CACHE_BYTES_MAX) }
-    }
-}
-
 impl Cursors {
+    pub(crate) fn new(memory: MemoryBudget) -> Self {
+        Self { cached: RefCell::default(), budget: Budget::new(memory.share(CACHE_BYTES_MAX)) }
+    }
+
     pub(super) fn take(&self, key: (u64, StreamId), offset: Offset) -> Cursor {
         let cached = self.cached.borrow_mut().remove(&key).map(|cached| cached.cursor);
         cached.filter(|cursor| cursor.offset == offset).unwrap_or_else(|| Cursor::at(offset))
@@ -260,7 +259,7 @@ impl Cursors {
     }
 
     pub(super) fn is_half_empty(&self) -> bool {
-        self.budget.free_bytes() > CACHE_BYTES_MAX / 2
+        self.budget.is_half_empty_with(0)
     }
 
     pub(crate) fn expire(&self, now: Time) {

@@ -125,8 +125,8 @@ impl Gateway {
     fn read_ahead(self: &Rc<Self>, mut parts: Vec<Part>, fetcher: &Fetcher, bytes_max: usize) {
         parts.retain(|part| part.failure.is_none());
         let held_bytes: usize = parts.iter().map(|part| part.cursor.held_bytes).sum();
-        let has_room = self.fetch_budget.free_bytes() > IN_FLIGHT_BYTES_MAX / 2 + held_bytes
-            && self.cursors.is_half_empty();
+        let has_room =
+            self.fetch_budget.is_half_empty_with(held_bytes) && self.cursors.is_half_empty();
         if !has_room || !parts.iter().any(Part::is_behind) {
             return self.keep_cursors(parts, fetcher.id);
         }
