@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+mod snapshot;
 mod sort;
 
 use std::cell::RefCell;
@@ -22,6 +23,7 @@ use std::{fs, io};
 use bytes::{Buf, Bytes};
 use client::Error;
 use client::internal::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
+use common::internal::MemoryBudget;
 use common::message::RowQuery;
 use common::{Code, StreamId, Version};
 use lsm_tree::compaction::Leveled;
@@ -30,16 +32,16 @@ use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, InternalValue, SeqNo,
     SequenceNumberCounter, ValueType,
 };
-use tables::{Engine, Entries, Store, Write};
+use tables::{Engine, Entries, Snapshot, Store, Write};
 
 /// The name that released `--log` filters select.
 const LOG_TARGET: &str = "millrace_host::table_store";
 
 /// Of all tables together.
-const BLOCK_CACHE_BYTES: u64 = 32 << 20;
+const BLOCK_CACHE_BYTES: usize = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
-/// With less free space beyond the log's reserve, the tables' files make room for the log.
-const FREE_BYTES_MIN: u64 = 512 << 20;
+/// With less free space beyond the log's reserve, merges wait until writes need them.
+const MERGE_FREE_BYTES_MIN: u64 = 512 << 20;
 /// The first level is merged at so many runs, and writes wait beyond the maximum.
 const FIRST_LEVEL_RUNS: u8 = 8;
 const FIRST_LEVEL_RUNS_MAX: usize = 24;
@@ -53,7 +55,7 @@ const SLOW_STEP: Duration = Duration::from_micros(200);
 #[derive(Clone)]
 pub struct DiskStore {
     directory: PathBuf,
-    free_bytes_min: u64,
+    reserve_bytes: u64,
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
 }
@@ -77,11 +79,11 @@ struct DiskEngine {
 struct Job(Option<JoinHandle<Result<bool, Error>>>);
 
 impl DiskStore {
-    pub fn new(node_directory: &Path, reserve_bytes: u64) -> Self {
+    pub fn new(node_directory: &Path, reserve_bytes: u64, memory: MemoryBudget) -> Self {
         Self {
             directory: node_directory.join("tables"),
-            free_bytes_min: reserve_bytes.saturating_add(FREE_BYTES_MIN),
-            cache: Cache::with_capacity_bytes(BLOCK_CACHE_BYTES).into(),
+            reserve_bytes,
+            cache: Cache::with_capacity_bytes(memory.share(BLOCK_CACHE_BYTES) as u64).into(),
             files: DescriptorTable::new(OPEN_FILES_MAX).into(),
         }
     }
@@ -94,7 +96,6 @@ impl DiskStore {
         let path = self.path(table);
         guarded(|| {
             fs::create_dir_all(&self.directory)?;
-            self.check_space()?;
             if path.join(CURRENT_FILE).try_exists()? {
                 verify_manifest(&path)?;
                 fs::read_dir(path.join("tables"))?
@@ -127,15 +128,10 @@ impl DiskStore {
             .map_or(Ok(()), Err)
     }
 
-    fn check_space(&self) -> io::Result<()> {
-        let space = rustix::fs::statvfs(&self.directory)?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < self.free_bytes_min {
-            return Err(io::Error::new(
-                io::ErrorKind::StorageFull,
-                format!("under {} bytes are free", self.free_bytes_min),
-            ));
-        }
-        Ok(())
+    /// Beyond the log's reserve.
+    fn free_bytes(&self) -> Result<u64, Error> {
+        let space = guarded(|| Ok(rustix::fs::statvfs(&self.directory).map_err(io::Error::from)?))?;
+        Ok(space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(self.reserve_bytes))
     }
 
     fn path(&self, table: StreamId) -> PathBuf {
@@ -162,6 +158,16 @@ impl Store for DiskStore {
             may_need_compaction: true,
             empty_ranges: RefCell::default(),
         }))
+    }
+
+    fn check_space(&self) -> Result<(), Error> {
+        if self.free_bytes()? > 0 {
+            return Ok(());
+        }
+        let reserve = self.reserve_bytes;
+        let detail =
+            format!("loading the table would leave under --reserve-free-bytes ({reserve})");
+        Err(Error::new(Code::DiskFull, detail))
     }
 
     fn remove(&self, table: StreamId) {
@@ -239,6 +245,10 @@ impl Engine for DiskEngine {
         Ok(())
     }
 
+    fn snapshot(&self) -> Box<dyn Snapshot> {
+        snapshot::take(self.tree())
+    }
+
     fn clear(&mut self) -> Result<(), Error> {
         (self.flushing, self.compacting, self.tree) = Default::default();
         guarded(|| Ok(self.store.try_remove(self.table)?))?;
@@ -246,9 +256,8 @@ impl Engine for DiskEngine {
         Ok(())
     }
 
-    /// All reads are of the newest values, so compactions keep no others.
+    /// Snapshots keep their own files, so compactions keep only the newest values.
     fn poll(&mut self) -> Result<bool, Error> {
-        guarded(|| Ok(self.store.check_space()?))?;
         self.may_need_compaction |= self.flushing.take_result()? | self.compacting.take_result()?;
         if self.flushing.0.is_none() {
             // Not earlier, or a scan during the flush could find their range empty again.
@@ -256,7 +265,11 @@ impl Engine for DiskEngine {
                 self.empty_ranges.get_mut().note_put(write.key());
             }
         }
-        if self.compacting.0.is_none() && std::mem::take(&mut self.may_need_compaction) {
+        if self.compacting.0.is_none()
+            && std::mem::take(&mut self.may_need_compaction)
+            && (self.tree().l0_run_count() >= FIRST_LEVEL_RUNS_MAX
+                || self.store.free_bytes()? >= MERGE_FREE_BYTES_MIN)
+        {
             self.compacting = Job::start(self.tree(), |tree| {
                 let before = tree.current_version().id();
                 tree.compact(
@@ -351,7 +364,7 @@ mod tests {
     const TABLE: StreamId = StreamId(16);
 
     fn read(directory: &Path) -> Result<Vec<Option<Bytes>>, Error> {
-        let engine = DiskStore::new(directory, 0).open(TABLE)?;
+        let engine = DiskStore::new(directory, 0, MemoryBudget::UNLIMITED).open(TABLE)?;
         let scans = [false, true]
             .into_iter()
             .flat_map(|is_reverse| engine.range(vec![0], vec![9], is_reverse));
@@ -360,16 +373,41 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_of_the_log_stays_free() {
+    fn a_short_disk_refuses_only_further_tables() {
         let directory = tempfile::tempdir().unwrap();
-        let refused = DiskStore::new(directory.path(), u64::MAX).open(TABLE).err();
-        assert_eq!(refused.map(|error| error.code()), Some(Code::DiskFull));
+        let store = DiskStore::new(directory.path(), u64::MAX, MemoryBudget::UNLIMITED);
+        let mut engine = store.open(TABLE).unwrap();
+        assert_eq!(store.check_space().unwrap_err().code(), Code::DiskFull);
+        for number in 0..2 * FIRST_LEVEL_RUNS_MAX {
+            put(&mut *engine, format!("k{number}"));
+            assert_eq!(engine.get(b"k"), Ok(Some(number.to_string().into())));
+        }
+    }
+
+    #[test]
+    fn a_snapshot_outlasts_merges() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut engine =
+            DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED).open(TABLE).unwrap();
+        put(&mut *engine, "kold".into());
+        let snapshot = engine.snapshot();
+        for number in 0..2 * FIRST_LEVEL_RUNS_MAX {
+            put(&mut *engine, ["k", "knew", "lnew"][number % 3].into());
+        }
+        let found = Vec::from_iter(snapshot.range("a".into(), "z".into(), false));
+        assert_eq!(found, [Ok(("k".into(), "old".into()))]);
+    }
+
+    fn put(engine: &mut dyn Engine, text: String) {
+        engine.write(vec![Write { bytes: text.into(), key_length: 1 }]).unwrap();
+        while !engine.poll().unwrap() {}
     }
 
     #[test]
     fn a_put_among_tombstones_is_found_after_scans_during_its_flush() {
         let directory = tempfile::tempdir().unwrap();
-        let mut engine = DiskStore::new(directory.path(), 0).open(TABLE).unwrap();
+        let mut engine =
+            DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED).open(TABLE).unwrap();
         let write = |text: String| Write { bytes: text.into(), key_length: 5 };
         let deletes = (0..20_000).map(|key| write(format!("{key:05}"))).collect();
         let puts = [9000, 100, 15_000].map(|key| vec![write(format!("{key:05}value"))]);
@@ -384,7 +422,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_in_any_byte_changes_no_result() {
         let directory = tempfile::tempdir().unwrap();
-        let store = DiskStore::new(directory.path(), 0);
+        let store = DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED);
         for writes in [["\x01old", "\x02old"], ["\x01new", "\x02"]] {
             let mut engine = store.open(TABLE).unwrap();
             engine

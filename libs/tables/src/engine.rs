@@ -13,6 +13,8 @@ pub trait Store {
     fn tables(&self) -> Vec<StreamId>;
     /// Opens a table's engine as of one of its writes, or an empty one.
     fn open(&self, table: StreamId) -> Result<Box<dyn Engine>, Error>;
+    /// Fails with `disk_full` unless further tables may be loaded. Those that are loaded stay.
+    fn check_space(&self) -> Result<(), Error>;
     /// Deletes the files of a table that is not open.
     fn remove(&self, table: StreamId);
 }
@@ -25,10 +27,18 @@ pub trait Engine {
     /// Starts to store the writes, atomically; the last of a key counts. Reads may see them at any time from
     /// now on. The engine must be ready.
     fn write(&mut self, writes: Vec<Write>) -> Result<(), Error>;
+    /// The entries as they are now. The engine must be ready, and not be cleared before this is dropped.
+    fn snapshot(&self) -> Box<dyn Snapshot>;
     /// Deletes everything. A crash leaves nothing, or the state after a write.
     fn clear(&mut self) -> Result<(), Error>;
     /// Continues background work. Returns whether it is ready: reads see the last write, and it has room.
     fn poll(&mut self) -> Result<bool, Error>;
+}
+
+/// An earlier state of an engine.
+pub trait Snapshot {
+    /// The entries in `begin..end`.
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_>;
 }
 
 /// A key's new value, or its deletion.

@@ -76,7 +76,7 @@ impl Follower<'_> {
 
     async fn follow(&self, woken: &mut mpsc::Receiver<()>) -> Result<Infallible, Error> {
         let (db, interval) = (&self.shared.db, self.shared.settings.history / TICKS);
-        let mut reader = self.load().await?;
+        let (mut reader, new_through) = self.load().await?;
         let mut asked = Version::ZERO;
         let mut tick = db.clock().sleep(interval);
         self.table.borrow_mut().answer(db.clock().now());
@@ -94,6 +94,7 @@ impl Follower<'_> {
             match select(&mut tick, select(next, woken.next())).await {
                 Either::Left(_) => {
                     tick = db.clock().sleep(interval);
+                    self.end_scans();
                     self.store(Some(db.clock().now().saturating_sub(self.shared.settings.history)))
                         .await?;
                 }
@@ -102,6 +103,9 @@ impl Follower<'_> {
                         return Err(Error::new(Code::Trimmed, "compaction has overtaken the rows"));
                     };
                     self.table.borrow_mut().priority_stream = priority_stream;
+                    if pulled.through < new_through {
+                        self.shared.store.check_space()?;
+                    }
                     self.apply(&pulled)?;
                     // Until then, the reader keeps wanting it.
                     if pulled.through >= asked {
@@ -115,8 +119,9 @@ impl Follower<'_> {
         }
     }
 
-    /// Opens the engine, and fills it from the snapshot unless it has rows.
-    async fn load(&self) -> Result<TableReader, Error> {
+    /// Opens the engine, and fills it from the snapshot unless it has rows. Also returns the version
+    /// through which new files are still being loaded.
+    async fn load(&self) -> Result<(TableReader, Version), Error> {
         let db = &self.shared.db;
         let history = self.read_history().await?;
         let mut rows = VersionedRows::open(self.shared.store.open(self.id)?, history)?;
@@ -128,7 +133,8 @@ impl Follower<'_> {
             lost_rows_code: Code::Unsupported,
         };
         let mut reader = TableReader::table(db.session().clone(), options);
-        if rows.floor == Version::ZERO {
+        let is_new = rows.floor == Version::ZERO;
+        if is_new {
             reader
                 .load(&mut Loader { shared: self.shared, rows: &mut rows, through: Version::ZERO })
                 .await?;
@@ -142,7 +148,7 @@ impl Follower<'_> {
         table.through = rows.floor;
         table.rows = Some(rows);
         table.priority_stream = reader.priority_stream();
-        Ok(reader)
+        Ok((reader, if is_new { table.loading_through } else { Version::ZERO }))
     }
 
     /// Fails unless the table exists.
@@ -180,6 +186,14 @@ impl Follower<'_> {
         wait_for_room(self.shared, store).await
     }
 
+    /// Their files must not take the log's reserve.
+    fn end_scans(&self) {
+        let mut table = self.table.borrow_mut();
+        let scans = &mut table.rows.as_mut().expect("they are loaded").scans;
+        let has_space = self.shared.store.check_space().is_ok();
+        scans.expire(if has_space { self.shared.db.clock().now() } else { Duration::MAX });
+    }
+
     fn unknown(&self) -> Error {
         Error::new(Code::UnknownStream, format!("table {} does not exist", self.id))
     }
@@ -199,6 +213,7 @@ impl SnapshotSink for Loader<'_> {
     }
 
     async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
+        self.shared.store.check_space()?;
         runs.iter().try_for_each(|run| self.rows.apply(run, Duration::ZERO))?;
         wait_for_room(self.shared, || self.rows.store(None, self.shared.bytes_per_table())).await
     }

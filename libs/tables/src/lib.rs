@@ -16,11 +16,12 @@ mod expiry;
 mod follower;
 mod recent;
 mod rows;
+mod scans;
 mod server;
 mod table;
 mod ttl;
 
-pub use engine::{Engine, Entries, Store, Write};
+pub use engine::{Engine, Entries, Snapshot, Store, Write};
 pub use expiry::Expirer;
 pub use server::{Settings, TableServer};
 pub use ttl::TtlExpirer;

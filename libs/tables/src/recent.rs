@@ -71,6 +71,10 @@ impl RecentChanges {
         self.bytes
     }
 
+    pub(crate) fn first_version(&self) -> Option<Version> {
+        self.queue.front().map(|change| change.version)
+    }
+
     /// The key's last change through `at`.
     pub(crate) fn get(&mut self, key: &[u8], at: Version) -> Option<&Write> {
         self.update_index();
@@ -94,16 +98,18 @@ impl RecentChanges {
     }
 
     /// Selects whole versions for the engine, and raises `floor` to the last: those through `floor`, those
-    /// that arrived before a time, and more until the rest fits. They stay until [`Self::drop_stored`].
+    /// that arrived before a time, and more until the rest fits, but none after `limit`. They stay until
+    /// [`Self::drop_stored`].
     pub(crate) fn select_oldest(
         &mut self,
         floor: &mut Version,
+        limit: Version,
         arrived_before: Duration,
         kept_bytes_max: usize,
     ) -> Vec<Write> {
         assert_eq!(self.storing_count, 0, "the engine takes one write at a time");
         let (mut writes, mut kept_bytes) = (Vec::new(), self.bytes);
-        for change in &self.queue {
+        for change in self.queue.iter().take_while(|change| change.version <= limit) {
             if change.version > *floor
                 && change.arrived >= arrived_before
                 && kept_bytes <= kept_bytes_max
@@ -181,7 +187,7 @@ fn reads_and_writes_agree_with_a_plain_list_of_changes() {
             recent.drop_stored();
             plain.retain(|(version, ..)| *version > floor);
             assert_eq!(recent.queue.len(), plain.len());
-            let writes = recent.select_oldest(&mut floor, Duration::ZERO, 8000);
+            let writes = recent.select_oldest(&mut floor, Version::MAX, Duration::ZERO, 8000);
             let through = plain.iter().filter(|(version, ..)| *version <= floor);
             assert!(writes.iter().map(|write| &write.bytes).eq(through.map(|(.., bytes)| bytes)));
             assert!(plain.len() - writes.len() <= 8000 / CHANGE_OVERHEAD_BYTES);

@@ -20,6 +20,7 @@ use common::table::BOUND_BYTES_MAX;
 use common::{Code, Position, Version};
 
 use crate::recent::{ChangedKey, RecentChanges};
+use crate::scans::PagedScans;
 use crate::{Engine, Entries, Write};
 
 const FORMAT: u8 = 1;
@@ -31,6 +32,7 @@ const STATE_KEY: &[u8] = b"s";
 pub(crate) type HistoryId = [u64; 2];
 
 pub(crate) struct VersionedRows {
+    pub(crate) scans: PagedScans,
     engine: Box<dyn Engine>,
     /// The state's value before the version.
     state_prefix: Vec<u8>,
@@ -55,6 +57,7 @@ impl VersionedRows {
             engine.clear()?;
         }
         Ok(Self {
+            scans: PagedScans::default(),
             engine,
             state_prefix,
             floor: Version(floor.unwrap_or(0)),
@@ -74,6 +77,11 @@ impl VersionedRows {
                 format!("{at} is too old; the node has the table from {floor} on"),
             )
         };
+        if let Some(snapshot) = self.scans.snapshot(at).filter(|_| at < floor) {
+            let (begin, end) = stored_range(&query.begin, query.end.as_ref());
+            let entries = snapshot.range(begin, end, query.is_reverse);
+            return query.take(entries.map(|entry| entry.and_then(stored_row)));
+        }
         if query.is_key() {
             let row = self.get(&query.begin, at)?;
             if at < self.floor && row.as_ref().is_none_or(|row| row.position.version > at) {
@@ -87,8 +95,7 @@ impl VersionedRows {
         self.recent.update_index();
         let Self { recent, engine, empty_ranges, .. } = self;
         let source = |begin: Bytes, end: Option<Bytes>| {
-            let begin = row_key(&begin);
-            let end = end.map_or(STATE_KEY.to_vec(), |end| row_key(&end));
+            let (begin, end) = stored_range(&begin, end.as_ref());
             let changed = recent.range(&begin, &end, at);
             merge(changed, engine.range(begin, end, query.is_reverse), query.is_reverse, at)
         };
@@ -156,10 +163,13 @@ impl VersionedRows {
     ) -> Result<bool, Error> {
         if self.engine.poll()? {
             self.recent.drop_stored();
-            if arrived_before.is_some() || self.recent.bytes() > 2 * kept_bytes {
+            if let Some(next) = self.recent.first_version()
+                && (arrived_before.is_some() || self.recent.bytes() > 2 * kept_bytes)
+            {
+                let limit = self.scans.prepare_write(&*self.engine, next);
                 let arrived_before = arrived_before.unwrap_or_default();
                 let mut writes =
-                    self.recent.select_oldest(&mut self.floor, arrived_before, kept_bytes);
+                    self.recent.select_oldest(&mut self.floor, limit, arrived_before, kept_bytes);
                 if !writes.is_empty() {
                     writes.extend((!self.is_in_snapshot).then(|| self.state()));
                     self.engine.write(writes)?;
@@ -197,6 +207,7 @@ impl VersionedRows {
 
     fn truncate(&mut self, version: Version) -> Result<(), Error> {
         self.recent = RecentChanges::default();
+        self.scans = PagedScans::default();
         self.floor = version;
         self.engine.clear()
     }
@@ -212,7 +223,6 @@ fn merge<'a>(
     let changed = from_fn(move || if is_reverse { changed.next_back() } else { changed.next() });
     let (mut changed, mut stored) = (changed.peekable(), stored.peekable());
     let precedes = if is_reverse { Ordering::Greater } else { Ordering::Less };
-    let stored_row = |(key, value): (Bytes, Bytes)| decode(key.slice(ROW_PREFIX.len()..), value);
     from_fn(move || {
         let is_next = |next: &ChangedKey<'_>| {
             stored.peek().is_none_or(|entry| {
@@ -231,6 +241,14 @@ fn merge<'a>(
         let key = Bytes::copy_from_slice(&next.key[ROW_PREFIX.len()..]);
         Some(row.transpose().map(|row| Scanned::Key(key, row)))
     })
+}
+
+fn stored_range(begin: &[u8], end: Option<&Bytes>) -> (Vec<u8>, Vec<u8>) {
+    (row_key(begin), end.map_or(STATE_KEY.to_vec(), |end| row_key(end)))
+}
+
+fn stored_row((key, value): (Bytes, Bytes)) -> Result<Row, Error> {
+    decode(key.slice(ROW_PREFIX.len()..), value)
 }
 
 fn row_key(key: &[u8]) -> Vec<u8> {

@@ -74,7 +74,7 @@ impl Table {
     }
 
     fn answer_or_wait(&mut self, (read, reply, since): (ReadRows, Reply, Duration), now: Duration) {
-        let result = self.try_read(&read).or_else(|| self.failure.clone().map(Err));
+        let result = self.try_read(&read, now).or_else(|| self.failure.clone().map(Err));
         let is_loading = self.rows.is_none() || self.through < self.loading_through;
         let has_room = !is_loading || self.waiting.len() < WAITING_FOR_LOAD_MAX;
         if result.is_none() && has_room && now < since + WAIT_MAX {
@@ -90,7 +90,7 @@ impl Table {
         let _cancelled = reply.send(result.unwrap_or_else(loading));
     }
 
-    fn try_read(&mut self, read: &ReadRows) -> Option<Result<Rows, Error>> {
+    fn try_read(&mut self, read: &ReadRows, now: Duration) -> Option<Result<Rows, Error>> {
         let rows =
             self.rows.as_mut().filter(|_| read.version <= self.through && self.damage.is_none())?;
         if let Err(refusal) =
@@ -104,9 +104,14 @@ impl Table {
                 let detail = format!("a row does not fit a frame of {FRAME_BYTES_MAX} bytes");
                 Some(Err(Error::new(Code::LimitExceeded, detail)))
             }
-            Ok(mut rows) => {
-                (rows.request, rows.priority_stream) = (read.request, self.priority_stream);
-                Some(Ok(rows))
+            Ok(mut page) => {
+                // A get may succeed at a version that is gone.
+                if !read.query.is_key() {
+                    rows.scans.note_page(&page, read.version, self.through, now);
+                }
+                page.request = read.request;
+                page.priority_stream = self.priority_stream;
+                Some(Ok(page))
             }
             Err(error) if error.code() == Code::TooOld => Some(Err(error)),
             Err(error) => {

@@ -24,7 +24,7 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 18] = [
+const TABLE_COUNTS: [&str; 19] = [
     "api.commits",
     "api.offsets_held",
     "api.offsets_taken",
@@ -41,6 +41,7 @@ const TABLE_COUNTS: [&str; 18] = [
     "tables.served_scans",
     "tables.service_commits",
     "tables.snapshot_batches",
+    "tables.snapshot_scans",
     "tables.unknown_outcomes",
     "tables.unseen_streams",
 ];

@@ -99,6 +99,26 @@ impl Application {
         })
     }
 
+    /// Copies the table in pages of one version, with pauses in which the rows change.
+    pub(super) async fn scan_in_pages(&self, gateway: &Gateway) -> Result<()> {
+        let (mut version, mut begin, mut rows) = (None, None, Vec::new());
+        loop {
+            let limit = Some(1 + self.below(8) as u32);
+            let reads = vec![Query { table: TABLE.into(), begin, limit, ..<_>::default() }];
+            let request = ReadRequest { version, reads, ranges: Vec::new() };
+            let mut response = gateway.read(&Unrestricted, request).await?;
+            let page = response.results.remove(0);
+            version = Some(response.version);
+            begin = page.rows.last().map(|last| [&last.key[..], b"\0"].concat().into());
+            rows.extend(page.rows.into_iter().map(|row| (row.key, row.value)));
+            if !page.more {
+                self.workload.history.borrow_mut().record_copy(Version(response.version), rows);
+                return Ok(());
+            }
+            self.pause(20).await;
+        }
+    }
+
     /// Copies the table with several short pulls. Without a cursor, a compaction may overtake them.
     pub(super) async fn pull_table(&self, gateway: &Gateway) -> Result<()> {
         let (mut request, mut rows) =

@@ -148,7 +148,8 @@ impl Application {
         let consume = self.retrying(async || self.consume(&open).await);
         let copy = self.repeat(async || self.copy_table(&open).await);
         let pull = self.repeat(async || self.pull_table(&open.gateway).await);
-        let others = join3(copy, pull, self.repeat(async || self.renew_row(&open.db).await));
+        let scan = Box::pin(self.repeat(async || self.scan_in_pages(&open.gateway).await));
+        let others = join4(copy, pull, scan, self.repeat(async || self.renew_row(&open.db).await));
         let ages = RefCell::default();
         let upkeep =
             Box::pin(join(self.compact(&open.db, &ages), self.expire_leases(&open.db, &ages)));

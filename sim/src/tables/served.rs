@@ -94,6 +94,10 @@ impl Store for MapStore {
         Ok(Box::new(MapEngine { store: self.clone(), table, map, flushing: None }))
     }
 
+    fn check_space(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn remove(&self, table: StreamId) {
         self.files.borrow_mut().remove(&table);
     }
@@ -108,6 +112,13 @@ impl MapEngine {
         Ok(value)
     }
 
+    fn scan(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
+        let mut range = self.map.range(Bytes::from(begin)..Bytes::from(end));
+        let entries =
+            core::iter::from_fn(move || if is_reverse { range.next_back() } else { range.next() });
+        Box::new(entries.map(|(key, value)| self.read((key.clone(), value.clone()))))
+    }
+
     fn one_in(&self, count: u64) -> bool {
         self.store.executor.random().is_multiple_of(count)
     }
@@ -120,10 +131,17 @@ impl Engine for MapEngine {
 
     fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
         self.store.workload.count("tables.served_scans");
-        let mut range = self.map.range(Bytes::from(begin)..Bytes::from(end));
-        let entries =
-            core::iter::from_fn(move || if is_reverse { range.next_back() } else { range.next() });
-        Box::new(entries.map(|(key, value)| self.read((key.clone(), value.clone()))))
+        self.scan(begin, end, is_reverse)
+    }
+
+    fn snapshot(&self) -> Box<dyn tables::Snapshot> {
+        assert!(self.flushing.is_none(), "a snapshot of an engine that is not ready");
+        Box::new(Self {
+            store: self.store.clone(),
+            table: self.table,
+            map: self.map.clone(),
+            flushing: None,
+        })
     }
 
     fn write(&mut self, writes: Vec<tables::Write>) -> Result<(), Error> {
@@ -153,5 +171,12 @@ impl Engine for MapEngine {
             return Ok(!self.one_in(4));
         }
         Ok(self.flushing.is_none())
+    }
+}
+
+impl tables::Snapshot for MapEngine {
+    fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
+        self.store.workload.count("tables.snapshot_scans");
+        self.scan(begin, end, is_reverse)
     }
 }
