@@ -9,37 +9,79 @@ use bytes::Bytes;
 use common::Refusal;
 use millrace_client::{Code, Error, Result};
 
-/// Of the node, and of one connection.
-const LIMITS: [usize; 2] = [512 << 20, 128 << 20];
+use crate::shortage::{Backlog, Shortage, Unsent};
 
-/// The counts of the node and of one connection.
-#[derive(Clone, Default)]
-pub(super) struct Budget([Arc<AtomicUsize>; 2]);
+const CONNECTION_BYTES_MAX: usize = 128 << 20;
+
+#[derive(Clone)]
+pub(super) struct Budget(Arc<Counts>);
+
+struct Counts {
+    /// Of the node, and of one connection.
+    used: [Arc<AtomicUsize>; 2],
+    node_bytes_max: usize,
+    shortage: Arc<Shortage>,
+    backlog: Backlog,
+}
 
 /// Counts until it is dropped.
 pub(super) struct Charge(Budget, usize);
 
-/// A caller with the charge for its results.
-pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>);
+/// A caller with the charges for its results and its request.
+pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>, Charge);
 
 struct Charged {
     bytes: Vec<u8>,
     _charge: Charge,
+    _unsent: Unsent,
 }
 
 impl Budget {
+    pub(super) fn new(node_bytes_max: usize, shortage: Arc<Shortage>) -> Self {
+        Self(
+            Counts { used: <_>::default(), node_bytes_max, shortage, backlog: <_>::default() }
+                .into(),
+        )
+    }
+
     pub(super) fn for_connection(&self) -> Self {
-        Self([self.0[0].clone(), Arc::default()])
+        Self(Arc::new(Counts {
+            used: [self.0.used[0].clone(), Arc::default()],
+            node_bytes_max: self.0.node_bytes_max,
+            shortage: self.0.shortage.clone(),
+            backlog: Backlog::default(),
+        }))
     }
 
     pub(super) fn check(&self) -> Result<()> {
-        let full = self.0.iter().zip(LIMITS).find(|(used, limit)| used.load(Relaxed) >= *limit);
-        full.map_or(Ok(()), |(_, limit)| {
-            Err(Error::new(
-                Code::Overloaded,
-                format!("open calls have reached their limit of {limit} bytes"),
-            ))
-        })
+        self.check_besides(0)
+    }
+
+    /// A call that exceeds a limit all alone must still be able to finish.
+    fn check_besides(&self, own_bytes: usize) -> Result<()> {
+        self.check_within(self.0.node_bytes_max.saturating_add(own_bytes))?;
+        if self.0.used[1].load(Relaxed) >= CONNECTION_BYTES_MAX + own_bytes {
+            return Err(overloaded(CONNECTION_BYTES_MAX));
+        }
+        Ok(())
+    }
+
+    /// Checks the node's count against a limit.
+    pub(super) fn check_within(&self, node_bytes_max: usize) -> Result<()> {
+        if self.0.used[0].load(Relaxed) < node_bytes_max {
+            return Ok(());
+        }
+        self.0.shortage.report();
+        Err(overloaded(node_bytes_max))
+    }
+
+    /// Returns when the connection must close.
+    pub(super) async fn eviction(&self) {
+        self.0.shortage.evicts(&self.0.backlog).await;
+    }
+
+    pub(super) fn unsent(&self) -> Unsent {
+        self.0.backlog.add()
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
@@ -48,17 +90,22 @@ impl Budget {
         charge
     }
 
-    pub(super) fn meter(&self, caller: Arc<dyn Caller>) -> Metered {
-        Metered(caller, self.charge(0).into())
-    }
-
     /// Counts a response until it is sent.
     pub(super) fn attach(&self, bytes: Vec<u8>) -> Bytes {
-        Bytes::from_owner(Charged { _charge: self.charge(bytes.len()), bytes })
+        Bytes::from_owner(Charged {
+            _charge: self.charge(bytes.len()),
+            _unsent: self.unsent(),
+            bytes,
+        })
     }
 }
 
 impl Charge {
+    /// This is the charge of the caller's request.
+    pub(super) fn meter(self, caller: Arc<dyn Caller>) -> Metered {
+        Metered(caller, self.0.charge(0).into(), self)
+    }
+
     /// Fails if a limit was reached before.
     pub(super) fn try_add(&mut self, bytes: usize) -> Result<()> {
         self.0.check().map(|()| self.add(bytes))
@@ -66,7 +113,7 @@ impl Charge {
 
     fn add(&mut self, bytes: usize) {
         self.1 += bytes;
-        for used in &self.0.0 {
+        for used in &self.0.0.used {
             used.fetch_add(bytes, Relaxed);
         }
     }
@@ -96,13 +143,17 @@ impl Caller for Metered {
     fn reserve(&self, bytes: usize) -> Result<()> {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
         *charge = charge.0.charge(0);
-        if bytes == 0 { Ok(()) } else { charge.try_add(bytes) }
+        if bytes == 0 {
+            Ok(())
+        } else {
+            charge.0.check_besides(self.2.1).map(|()| charge.add(bytes))
+        }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        for used in &self.0.0 {
+        for used in &self.0.0.used {
             used.fetch_sub(self.1, Relaxed);
         }
     }
@@ -114,16 +165,21 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
+fn overloaded(limit: usize) -> Error {
+    Error::new(Code::Overloaded, format!("open calls have reached their limit of {limit} bytes"))
+}
+
 #[test]
 fn results_count_once_for_each_call_and_until_it_ends() {
-    let budget = Budget::default().for_connection();
-    let [first, second] = [(); 2].map(|()| budget.meter(Arc::new(api::Unrestricted)));
+    let budget = Budget::new(usize::MAX, Arc::default());
+    let [first, second] = [(); 2].map(|()| budget.charge(0).meter(Arc::new(api::Unrestricted)));
     for _attempt in 0..2 {
-        first.reserve(LIMITS[1]).unwrap();
+        first.reserve(CONNECTION_BYTES_MAX).unwrap();
     }
     assert_eq!(second.reserve(1).unwrap_err().code(), Code::Overloaded);
     second.reserve(0).unwrap();
     budget.for_connection().check().unwrap();
     drop(first);
     second.reserve(1).unwrap();
+    budget.charge(CONNECTION_BYTES_MAX).meter(Arc::new(api::Unrestricted)).reserve(1).unwrap();
 }

@@ -29,6 +29,8 @@ use crate::service::{HEALTH_PATH, PULLS_MAX, REFLECTION_PATH, Service};
 /// What a call counts for beside its request, and how often the commit path copies a request.
 const CALL_BYTES: usize = 32 << 10;
 const REQUEST_COPIES: usize = 3;
+/// Watermarks and single changes pass while memory is short.
+const SMALL_RESPONSE_BYTES: usize = 4 << 10;
 /// A connection is closed if it has had no permitted request by then.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// For the health checks that such a connection may have open.
@@ -85,6 +87,8 @@ impl Service {
         Box::pin(async move {
             tokio::select! {
                 result = served => result,
+                () = connection.budget.eviction() => Err(evicted()),
+                () = connection.pull_budget.eviction() => Err(evicted()),
                 () = connection.unadmitted_for(FIRST_REQUEST_TIMEOUT + CLOSE_TIMEOUT) => {
                     Err(io::ErrorKind::TimedOut.into())
                 }
@@ -207,15 +211,16 @@ impl Connection {
         };
         if method == Method::Pull {
             // Only the node's limit applies, because a client may read its pulls in turn.
-            let caller = Arc::new(self.service.version_budget.for_connection().meter(caller));
+            let caller =
+                Arc::new(self.service.version_budget.for_connection().charge(0).meter(caller));
             let open = gateway.call_pull(caller, encoding, body);
             return Box::pin(self.pull(login, open)).await.map(Reply::Stream);
         }
-        let caller = self.budget.meter(caller);
+        let caller = charge.meter(caller);
         let message = gateway.call(&caller, method, encoding, body).await?;
         // The outcome of a write must reach its caller.
         if reads || method == Method::ListStreams {
-            drop(charge);
+            drop(caller);
             self.budget.check()?;
         }
         if reads {
@@ -273,7 +278,7 @@ impl Connection {
             Error::new(Code::Overloaded, format!("the node has its limit of {PULLS_MAX} pulls"))
         };
         let permit = pulls.clone().try_acquire_owned().map_err(full)?;
-        let held = Arc::new((login, self.pull_budget.clone(), slots, permit));
+        let held = Arc::new((login, self.pull_budget.clone(), self.service.clone(), slots, permit));
         let service = self.service.clone();
         let mut end = async move { service.availability.end_of_pulls().await }.boxed();
         let responses = tokio::select! {
@@ -283,7 +288,10 @@ impl Connection {
         let responses = responses.and_then(move |message| {
             let held = held.clone();
             async move {
-                let (login, budget, ..) = &*held;
+                let (login, budget, service, ..) = &*held;
+                if message.len() > SMALL_RESPONSE_BYTES {
+                    service.check_memory_for_pull()?;
+                }
                 while budget.check().is_err() {
                     sleep(BUDGET_POLL_INTERVAL).await;
                 }
@@ -306,6 +314,11 @@ impl Connection {
         });
         Ok(with_reason.boxed())
     }
+}
+
+fn evicted() -> io::Error {
+    tracing::warn!(code = "api_stalled", "closing a connection that takes no responses");
+    io::ErrorKind::OutOfMemory.into()
 }
 
 fn too_large(bytes_max: u64) -> Error {

@@ -18,6 +18,7 @@ mod http;
 mod login;
 mod response;
 mod service;
+mod shortage;
 
 pub use http::{Served, Socket, serve_router};
 pub use login::{Authenticator, Direction, Login, LoginError};

@@ -45,12 +45,15 @@ pub(super) fn stream(
     let encoding = framing.encoding;
     // Some HTTP libraries stop after the first of several gzip members.
     framing.compresses_response &= encoding == Encoding::Protobuf;
-    let frames = stream::unfold(Some((messages, budget, call)), move |open| async move {
-        let (mut messages, budget, call) = open?;
+    let frames = stream::unfold(Some((messages, budget, call, None)), move |open| async move {
+        let (mut messages, budget, call, unsent) = open?;
+        drop(unsent);
         let error = match framing.in_time(messages.next()).await {
             Some(Some(Ok(message))) => {
                 let data = budget.attach(framing.frame(&message));
-                return Some((Frame::data(data), Some((messages, budget, call))));
+                // HTTP/2 may send all of it, and then wait for its window.
+                let unsent = Some(budget.unsent());
+                return Some((Frame::data(data), Some((messages, budget, call, unsent))));
             }
             Some(end) => end.and_then(Result::err),
             None => return Some((Frame::trailers(deadline_trailers()), None)),

@@ -5,17 +5,23 @@ use std::sync::Arc;
 use api::{Gateway, Schema};
 use axum::Router;
 use common::Knobs;
+use common::wire::FRAME_BYTES_MAX;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper_util::service::TowerToHyperService;
-use millrace_client::Database;
+use millrace_client::{Database, Result};
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::availability::Availability;
 use crate::budget::Budget;
 use crate::counts::CallCounts;
+use crate::shortage::{MemoryProbe, ProcessMemory, Shortage};
 
 pub(crate) const PULLS_MAX: usize = 1024;
+/// For the unsent responses of pulls, while the process is near its memory budget.
+const SHORT_PULL_BYTES_MAX: usize = 2 << 20;
+/// The full size of each of the API's three shares of the memory budget.
+const SHARE_BYTES: usize = 512 << 20;
 pub(crate) const HEALTH_PATH: &str = "/grpc.health.v1.Health/";
 pub(crate) const REFLECTION_PATH: &str = "/grpc.reflection.";
 const STANDARD_REQUEST_BYTES_MAX: usize = 4096;
@@ -31,22 +37,27 @@ pub struct Service {
     pub(crate) pull_budget: Budget,
     /// For the large versions that pulls are sending. Apart, so that small ones always pass.
     pub(crate) version_budget: Budget,
+    process: ProcessMemory,
     pub(crate) pulls: Arc<Semaphore>,
     pub(crate) availability: Availability,
     pub(crate) counts: CallCounts,
 }
 
 impl Service {
-    pub fn new(knobs: &Knobs) -> anyhow::Result<Self> {
+    pub fn new(knobs: &Knobs, probe: MemoryProbe) -> anyhow::Result<Self> {
         let availability = Availability::default();
+        let of_pulls = Arc::new(Shortage::default());
+        // The largest request must fit.
+        let bytes_max = knobs.memory.share(SHARE_BYTES).max(FRAME_BYTES_MAX);
         Ok(Self {
             gateway: SetOnce::new(),
             knobs: knobs.clone(),
             schema: Schema::default(),
             standard_services: TowerToHyperService::new(standard_services(&availability)?),
-            budget: Budget::default(),
-            pull_budget: Budget::default(),
-            version_budget: Budget::default(),
+            budget: Budget::new(bytes_max, Arc::default()),
+            pull_budget: Budget::new(bytes_max, of_pulls.clone()),
+            version_budget: Budget::new(bytes_max, of_pulls),
+            process: ProcessMemory::new(probe),
             pulls: Semaphore::new(PULLS_MAX).into(),
             availability,
             counts: CallCounts::default(),
@@ -66,6 +77,15 @@ impl Service {
     /// Ends the pulls, and closes each connection once its other calls have their responses.
     pub fn stop(&self) {
         self.availability.stop();
+    }
+
+    /// Whether a pull may keep records in memory.
+    pub(crate) fn check_memory_for_pull(&self) -> Result<()> {
+        if self.process.is_short() {
+            self.pull_budget.check_within(SHORT_PULL_BYTES_MAX)
+        } else {
+            Ok(())
+        }
     }
 
     pub fn status(&self) -> status::Api {

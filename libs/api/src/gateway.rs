@@ -11,6 +11,7 @@ use millrace_client::{Code, Database, Error, Limits, Result, Stream, StreamId, T
 
 use crate::counters::Adds;
 use crate::read_slots::ReadSlots;
+use crate::scans::PagedScans;
 
 /// Memory for one table, and for all. Other tables are read from the nodes that serve them.
 const TABLE_BYTES_MAX: usize = 64 << 20;
@@ -36,6 +37,7 @@ struct State {
     named_since: BTreeMap<StreamId, Version>,
     /// Between read versions of this process, which no restore outlasts.
     versions: Option<RangeInclusive<Version>>,
+    scans: PagedScans,
     next_memory_check: Duration,
 }
 
@@ -91,7 +93,9 @@ impl Gateway {
         let now = self.db.clock().now();
         if now >= self.state().next_memory_check {
             self.state().next_memory_check = now + MEMORY_CHECK_INTERVAL;
-            self.db.unload_tables(TABLES_BYTES_MAX);
+            self.state().scans.expire(now);
+            self.db
+                .unload_tables(self.db.knobs().memory.share(TABLES_BYTES_MAX).max(TABLE_BYTES_MAX));
         }
         self.db.table_of(self.stream(name).await?)
     }
@@ -144,6 +148,10 @@ impl Gateway {
             ));
         }
         Ok(())
+    }
+
+    pub(crate) fn note_page(&self, version: Version) {
+        self.state().scans.note_page(&self.db, version);
     }
 
     pub(crate) fn note_read_version(&self, version: Version) {

@@ -23,6 +23,7 @@ mod pull;
 mod read;
 mod read_slots;
 mod records;
+mod scans;
 mod schema;
 mod streams;
 #[rustfmt::skip]

@@ -27,7 +27,7 @@ use crate::streams::describe;
 use crate::v1::{self, PullRequest, PullResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
-/// A response ends with the record that exceeds this size.
+/// A response ends with the record that exceeds this size, or its share of a small memory budget.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// While a pull skips records, clients must not take its node for dead.
 const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -243,7 +243,11 @@ impl Pull {
         let bytes = records.capacity() * size_of::<Delivered>()
             + records.iter().map(bytes_of).sum::<usize>();
         self.records = records.into_iter();
-        self.caller.reserve(if bytes > RESPONSE_BYTES_MAX { bytes } else { 0 })
+        self.caller.reserve(if bytes > self.response_bytes_max() { bytes } else { 0 })
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        self.db.knobs().memory.share(RESPONSE_BYTES_MAX)
     }
 
     /// They may be deleted by now.
@@ -304,7 +308,8 @@ impl Pull {
 
     fn respond(&mut self, added: Vec<v1::Stream>) -> Result<PullResponse> {
         let (mut records, mut bytes, mut checked) = (Vec::new(), 0, None);
-        while bytes <= RESPONSE_BYTES_MAX
+        let bytes_max = self.response_bytes_max();
+        while bytes <= bytes_max
             && let Some(delivered) = self.records.next()
         {
             let name = self.name(delivered.stream)?;

@@ -30,8 +30,12 @@ impl Gateway {
             return Err(malformed("ranges need their version"));
         }
         let read = |tx: Transaction| async move {
-            let results = self.run_queries(&tx, reads).await?;
-            Ok(ReadResponse { version: tx.read_version().await?.0, results })
+            let results = self.run_queries(caller, &tx, reads).await?;
+            let version = tx.read_version().await?;
+            if results.iter().any(|result| result.more) {
+                self.note_page(version);
+            }
+            Ok(ReadResponse { version: version.0, results })
         };
         let Some(mut version) = version.map(Version) else {
             let response = self.with_names(|| self.db.run(read)).await?;
@@ -67,11 +71,14 @@ impl Gateway {
 
     pub(crate) async fn run_queries(
         &self,
+        caller: &dyn Caller,
         tx: &Transaction,
         queries: &[Query],
     ) -> Result<Vec<QueryResult>> {
         let (mut results, mut bytes) = (Vec::new(), 0);
-        let mut fetched = self.fetch_keys(tx, queries).await?.into_iter();
+        let fetched = self.fetch_keys(caller, tx, queries).await?;
+        let fetched_bytes: usize = fetched.iter().flatten().map(Rows::bytes).sum();
+        let mut fetched = fetched.into_iter();
         for asked in queries {
             if bytes > RESPONSE_BYTES_MAX {
                 let detail = format!(
@@ -90,7 +97,10 @@ impl Gateway {
             let table = self.table(&asked.table).await?;
             let page = match fetched.next().flatten() {
                 Some(page) => page,
-                None => tx.stored_rows(&table, &query).await?,
+                None => {
+                    caller.reserve(bytes + fetched_bytes)?;
+                    tx.stored_rows(&table, &query).await?
+                }
             };
             let ranges = declare_page(tx, &table, &query, &page)?;
             bytes += RESULT_BYTES + page.bytes();
@@ -107,7 +117,12 @@ impl Gateway {
 
     /// Reads the queries with a key concurrently, until their rows fill a response. Scans are left out,
     /// because their size depends on the results before them.
-    async fn fetch_keys(&self, tx: &Transaction, queries: &[Query]) -> Result<Vec<Option<Rows>>> {
+    async fn fetch_keys(
+        &self,
+        caller: &dyn Caller,
+        tx: &Transaction,
+        queries: &[Query],
+    ) -> Result<Vec<Option<Rows>>> {
         let total_bytes = &AtomicUsize::new(0);
         let reads = self.read_slots.read_all(queries, |asked| async move {
             let key =
@@ -117,6 +132,7 @@ impl Gateway {
                 tx.stored_rows(&self.table(&asked.table).await?, &RowQuery::key(key)).await?;
             let bytes = RESULT_BYTES + page.bytes();
             let is_kept = total_bytes.fetch_add(bytes, Relaxed) <= RESPONSE_BYTES_MAX;
+            caller.reserve(total_bytes.load(Relaxed))?;
             Ok((is_kept.then_some(page), bytes))
         });
         reads.await

@@ -79,7 +79,7 @@ impl Gateway {
     ) -> Result<WriteResponse> {
         let mut outcome = WriteResponse {
             failed_conditions: self.failed_conditions(&tx, conditions).await?,
-            results: self.run_queries(&tx, reads).await?,
+            results: self.run_queries(caller, &tx, reads).await?,
             ..WriteResponse::default()
         };
         outcome.results.iter_mut().for_each(|result| result.ranges.clear());

@@ -73,6 +73,12 @@ impl Database {
         lock(&self.0.tables).remove(&table);
     }
 
+    /// Loaded tables keep their rows of this version until the result is dropped, memory permitting.
+    #[must_use]
+    pub fn hold_version(&self, version: crate::Version) -> Box<dyn Send> {
+        Box::new(self.0.read_versions.hold(version))
+    }
+
     /// Unloads the largest tables until the others fit `bytes_max`.
     pub fn unload_tables(&self, bytes_max: usize) {
         let tables = Vec::from_iter(lock(&self.0.tables).values().cloned());
