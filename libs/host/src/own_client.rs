@@ -47,6 +47,7 @@ impl OwnClient {
         options.knobs.pull_streams_max = knobs.pull_streams_max;
         options.knobs.sparse_streams_min = knobs.sparse_streams_min;
         options.knobs.ledger_records_max = knobs.ledger_records_max;
+        options.knobs.memory = knobs.memory;
         Self { addresses, options, client: OnceCell::new(), catalog: NodeCatalog::default() }
     }
 

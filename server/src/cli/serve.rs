@@ -16,6 +16,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::{toml_file, units};
+use common::internal::MemoryBudget;
 use common::transport::tls::{Identity, ServerTls};
 use common::{Halt, Knobs};
 use futures_util::FutureExt;
@@ -102,6 +103,9 @@ pub(crate) struct ServeArgs {
     /// Space to keep free on the file system, for metadata and other programs.
     #[arg(long, value_name = "SIZE", value_parser = units::parse_bytes, default_value = "64MiB")]
     reserve_free_bytes: u64,
+    /// Memory budget, which sizes all caches and queues (default: the cgroup's limit, or the host's memory).
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    memory_bytes: Option<MemoryBudget>,
     /// Microseconds to busy-poll before sleeping while requests keep arriving; 0 disables. Helps only on a
     /// dedicated core that is slow to wake.
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0)]
@@ -168,6 +172,14 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
     Ok((name.to_owned(), value))
 }
 
+fn parse_memory(text: &str) -> Result<MemoryBudget, String> {
+    let bytes = units::parse_bytes(text)?;
+    if bytes < MemoryBudget::BYTES_MIN {
+        return Err(format!("must be at least {} MiB", MemoryBudget::BYTES_MIN >> 20));
+    }
+    Ok(MemoryBudget::new(bytes))
+}
+
 impl ServeArgs {
     async fn node_config(
         &self,
@@ -176,7 +188,7 @@ impl ServeArgs {
         reload: ReloadOptions,
         output: Output,
     ) -> Result<Config> {
-        let mut knobs = Knobs::default();
+        let mut knobs = self.memory_bytes.unwrap_or_else(cli_support::memory::available).knobs();
         knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 8);
         knobs.audit |= u64::from(self.audit);
         let defined = self.defined(&mut knobs)?;

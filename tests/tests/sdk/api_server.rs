@@ -1,6 +1,8 @@
 //! What load balancers and HTTP libraries expect of the API's port.
 
 mod http2;
+mod memory;
+mod space;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

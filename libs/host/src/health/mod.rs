@@ -114,7 +114,7 @@ impl Overview {
     }
 
     /// The plan of the newest epoch that a live node knows.
-    fn plan(&self) -> Option<&Plan> {
+    pub(crate) fn plan(&self) -> Option<&Plan> {
         self.live().max_by_key(|node| node.epoch)?.plan.as_ref()
     }
 

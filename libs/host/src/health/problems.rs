@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use common::internal::MemoryBudget;
 use common::retention::CURSORS_MAX;
 use status::{LastError, Level, Problem, Retention, Status};
 
@@ -14,6 +15,8 @@ pub(super) const POLICY_DIFFERS: &str = "policy_differs";
 /// Problems in one status; the most severe are kept.
 const PROBLEMS_MAX: usize = 100;
 const BUDGET_WARNING_PERCENT: u64 = 80;
+/// A log is short of space with less than this part of its size left.
+const SHORT_SPACE_DIVISOR: u64 = 10;
 /// A node has found its archive this long after its start.
 const ARCHIVE_START_MS: u64 = 10_000;
 /// A certificate is a problem from this long before it expires.
@@ -30,6 +33,7 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     found.check_connectivity();
     found.check_links();
     found.check_replicas();
+    cluster.live().for_each(|node| found.check_space(node));
     cluster.live().for_each(|node| found.check_node(node));
     found.check_archive();
     found.check_policies();
@@ -178,10 +182,10 @@ impl Problems<'_> {
         }
     }
 
-    fn check_node(&mut self, summary: &Status) {
+    fn check_space(&mut self, summary: &Status) {
         let node = &summary.node;
+        let action = "Trim streams, delete rows or tables, free disk space or raise --quota-bytes.";
         if summary.log.state == "full" {
-            let action = "Trim streams, free disk space or raise --quota-bytes.";
             if self.cluster.plan().is_some_and(|plan| plan.log_servers.contains(node)) {
                 let what = format!("the log of {node} is full, so writes are refused");
                 self.add(Level::Critical, DISK_FULL, what, action);
@@ -189,6 +193,26 @@ impl Problems<'_> {
                 let what = format!("the log of {node} is full");
                 self.add(Level::Warning, "log_full", what, action);
             }
+        } else if let Some(space) = &summary.space
+            && space.free_bytes < space.used_bytes / SHORT_SPACE_DIVISOR
+        {
+            let what = format!("the log of {node} is over 90 % full");
+            self.add(Level::Warning, "disk_short", what, action);
+        }
+        for table in summary.retention.iter().flat_map(|of| &of.full_tables) {
+            let what = format!("table s{table} takes only deletes until its compaction has space");
+            self.add(Level::Warning, "table_full", what, action);
+        }
+    }
+
+    fn check_node(&mut self, summary: &Status) {
+        let node = &summary.node;
+        if let Some(memory) = &summary.memory
+            && MemoryBudget::new(memory.budget_bytes).is_short(memory.resident_bytes)
+        {
+            let what = format!("{node} is near its memory budget of {} bytes", memory.budget_bytes);
+            let action = "Its API serves few pulls. Give it more memory, or raise --memory-bytes.";
+            self.add(Level::Warning, "memory_short", what, action);
         }
         if summary.log.damage.damaged > 0 {
             let what = format!("corrupt blocks on {node}: {}", summary.log.damage.damaged);

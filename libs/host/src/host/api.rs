@@ -23,7 +23,8 @@ use crate::own_client::OwnClient;
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 4096;
 /// What a pull fetches ahead from one log server. A stalled consumer keeps it in memory, decoded.
-const PULL_BYTES_MAX: u64 = 256 << 10;
+const PULL_BYTES_MAX: usize = 256 << 10;
+const PULL_BYTES_MIN: usize = 64 << 10;
 
 /// What `millrace serve` was told about the API.
 #[derive(Clone, Copy)]
@@ -73,8 +74,13 @@ impl Api {
         });
         let tls = tls.transpose()?.as_ref().map(with_alpn);
 
-        knobs.pull_bytes_max = knobs.pull_bytes_max.min(PULL_BYTES_MAX);
-        let service = Arc::new(api_listener::Service::new(&knobs)?);
+        let memory = knobs.memory;
+        let pull_bytes_max = memory.share(PULL_BYTES_MAX).max(PULL_BYTES_MIN);
+        knobs.pull_bytes_max = knobs.pull_bytes_max.min(pull_bytes_max as u64);
+        let is_memory_short = move || {
+            cli_support::memory::status(memory).is_some_and(|of| memory.is_short(of.resident_bytes))
+        };
+        let service = Arc::new(api_listener::Service::new(&knobs, Box::new(is_memory_short))?);
         let cluster = client.with_knobs(knobs);
         let connect = async move { cluster.database(Gateway::limits(cluster.knobs())).await };
         let background = service.clone().run(connect.boxed());

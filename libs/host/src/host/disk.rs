@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use common::Halt;
@@ -13,6 +14,8 @@ use tokio::sync::Notify;
 
 /// Requests that wait for room in the driver: far more than the roles make at once.
 const WAITING_REQUESTS_MAX: usize = 65_536;
+/// Measuring the free space lists all files.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Disk {
     driver: Driver,
@@ -20,6 +23,7 @@ pub(super) struct Disk {
     waiting: VecDeque<DiskRequest>,
     /// Newest first.
     completions: Vec<DiskCompletion>,
+    measured_at: Instant,
 }
 
 impl Disk {
@@ -28,7 +32,21 @@ impl Disk {
         let wake = Arc::new(Notify::new());
         let notifier = Arc::clone(&wake);
         let driver = Driver::open(log, options, Arc::new(move || notifier.notify_one()))?;
-        Ok(Self { driver, wake, waiting: VecDeque::new(), completions: Vec::new() })
+        Ok(Self {
+            driver,
+            wake,
+            waiting: VecDeque::new(),
+            completions: Vec::new(),
+            measured_at: Instant::now(),
+        })
+    }
+
+    pub(super) fn take_measurement_due(&mut self, now: Instant) -> bool {
+        let is_due = now >= self.measured_at + MEASUREMENT_INTERVAL;
+        if is_due {
+            self.measured_at = now;
+        }
+        is_due
     }
 
     pub(super) const fn driver(&self) -> &Driver {

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use client::Enforced;
 use client::async_client::{Client, Tidied};
-use client::internal::TemporaryDirectory;
+use client::internal::{LogSpace, TemporaryDirectory};
 use client::internal::{take_ledger_changes, unseen_streams};
 use client::snapshot::TableCompactor;
 use common::internal::LedgerReplica;
@@ -81,6 +81,7 @@ struct Passes {
     /// The ledger could be read since.
     served_since: Instant,
     duty: watch::Sender<tables::Duty>,
+    space: tables::SharedSpace,
     report: Arc<Mutex<Report>>,
 }
 
@@ -89,6 +90,7 @@ pub(super) struct Enforcer {
     passes: Option<Passes>,
     running: Option<(Arc<Mutex<Report>>, Worker)>,
     lookups: Forwarded<ReadLedger>,
+    space: tables::SharedSpace,
 }
 
 /// What every node's pass takes from the ledger.
@@ -134,9 +136,14 @@ impl Enforcer {
             abandoned: Abandoned::new(&config.knobs, described_max),
             served_since: Instant::now(),
             duty: watch::Sender::new(None),
+            space: Default::default(),
             report: Arc::default(),
         };
-        Self { passes: Some(passes), running: None, lookups }
+        Self { space: passes.space.clone(), passes: Some(passes), running: None, lookups }
+    }
+
+    pub(super) fn note_space(&self, logs: LogSpace) {
+        self.space.logs.send_replace(logs);
     }
 
     pub(super) fn submit(&mut self, client: Endpoint, read: &ReadLedger) -> Result<(), Refusal> {
@@ -167,6 +174,7 @@ impl Service for Enforcer {
         let Some((report, _)) = &self.running else { return };
         with(report, |report| {
             report.found.last_pass_ms = report.last_pass.map(elapsed_ms);
+            report.found.full_tables.clone_from(&self.space.full_tables.borrow());
             status.retention = Some(report.found.clone());
         });
     }
@@ -189,7 +197,14 @@ impl Passes {
                         compactor.lag_max = self.compaction_lag_max;
                         compactor.temporary_directory = Some(self.temporary_directory.clone());
                         let groups = Rc::clone(&groups);
-                        spawn_local(tables::compact(connected.clone(), groups, duty, compactor));
+                        let space = self.space.clone();
+                        spawn_local(tables::compact(
+                            connected.clone(),
+                            groups,
+                            duty,
+                            space,
+                            compactor,
+                        ));
                         spawn_local(row_expiry::run(
                             self.node,
                             connected.clone(),

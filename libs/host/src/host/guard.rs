@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Context;
 
+use common::internal::MemoryBudget;
 use common::message::Pulled;
 use common::transaction::{self, request_bytes};
 use common::transport::{CloseCode, Connection, ConnectionId};
@@ -43,6 +44,7 @@ pub(super) struct Guard {
     /// In the order of arrival.
     held: Vec<(ConnectionId, Envelope)>,
     held_bytes: usize,
+    held_bytes_max: usize,
     held_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     /// For the next lookup.
     wanted: BTreeSet<StreamId>,
@@ -51,12 +53,13 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn new(access: &Access) -> Self {
+    pub(super) fn new(access: &Access, memory: MemoryBudget) -> Self {
         Self {
             access: access.clone(),
             names: Names::default(),
             held: Vec::new(),
             held_bytes: 0,
+            held_bytes_max: memory.share(HELD_BYTES_MAX),
             held_bytes_by_connection: BTreeMap::new(),
             wanted: BTreeSet::new(),
             covered_count: None,
@@ -85,10 +88,11 @@ impl Guard {
     /// Counts a message against the limits, if there is room.
     fn reserve(&mut self, id: ConnectionId, bytes: usize) -> Result<(), Refusal> {
         let own = self.held_bytes_by_connection.entry(id).or_default();
-        if *own >= HELD_BYTES_OF_CONNECTION_MAX || self.held_bytes >= HELD_BYTES_MAX {
+        let held_bytes_max = self.held_bytes_max;
+        if *own >= HELD_BYTES_OF_CONNECTION_MAX || self.held_bytes >= held_bytes_max {
             let detail = format!(
                 "requests of {own} bytes on this connection (limit {HELD_BYTES_OF_CONNECTION_MAX}) and {} \
-                 in all (limit {HELD_BYTES_MAX}) wait for the names of their streams",
+                 in all (limit {held_bytes_max}) wait for the names of their streams",
                 self.held_bytes
             );
             return Err(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS));
@@ -252,7 +256,10 @@ fn held_bytes(message: &Message, missing_count: usize) -> usize {
 fn too_many_names_are_evicted_once_no_message_relies_on_them() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "[principals.any]\nread = ['*']\n").unwrap();
-    let mut guard = Guard::new(&Access::open(Some(file.path()), None).unwrap().unwrap());
+    let mut guard = Guard::new(
+        &Access::open(Some(file.path()), None).unwrap().unwrap(),
+        MemoryBudget::UNLIMITED,
+    );
     guard.names = Names::sample(NAMES_MAX);
     guard.evict_names();
     assert_eq!(guard.names.len(), NAMES_MAX);

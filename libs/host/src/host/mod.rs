@@ -41,6 +41,7 @@ mod row_expiry;
 mod service;
 mod services;
 mod shell;
+mod space;
 mod table_reads;
 mod tables;
 mod throttle;

@@ -111,6 +111,7 @@ impl Network {
         let place = config.place.as_ref();
         let mut limits =
             transport::Options { connections_max: options.connections_max, ..Default::default() };
+        limits.inbound_bytes_max = config.knobs.memory.share(limits.inbound_bytes_max);
         if place.is_some() {
             limits.attempt_deadline = NODE_DIAL_DEADLINE;
         }

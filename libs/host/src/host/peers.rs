@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::Bytes;
+use common::internal::MemoryBudget;
 use common::joined::NODE_ID_MAX;
 use common::message::{CommitOutcome, CommitReply, Hello, Refused};
 use common::transport::{CloseCode, Connection, ConnectionId, Lane, SendError, Transport};
@@ -116,6 +117,7 @@ pub(super) struct Peers {
     last_protocols: BTreeMap<NodeId, u16>,
     /// Throttled responses, by when they are due.
     delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
+    response_bytes_max: usize,
     answers_refused: u64,
     clients_max: usize,
     /// Accepted connections without a hello; the oldest makes room.
@@ -131,6 +133,7 @@ impl Peers {
         has_other_nodes: bool,
         guard: Option<Guard>,
         connections_max: usize,
+        memory: MemoryBudget,
     ) -> Self {
         let nameless_max = connections_max / RESERVED_ONE_IN;
         Self {
@@ -140,6 +143,7 @@ impl Peers {
             by_peer: BTreeMap::new(),
             last_protocols: BTreeMap::new(),
             delayed: BTreeMap::new(),
+            response_bytes_max: memory.share(ANSWERS_BYTES_MAX),
             answers_refused: 0,
             clients_max: connections_max - 2 * nameless_max,
             nameless_max,
@@ -465,7 +469,7 @@ impl Peers {
         let is_small = bytes <= SMALL_ANSWER_BYTES;
         let waiting = if is_small { 0 } else { self.answer_bytes() };
         let has_more = connection.queued_bytes(Lane::Pull) > 0;
-        let share = if has_more { ANSWERS_BYTES_MAX / 2 } else { ANSWERS_BYTES_MAX };
+        let share = if has_more { self.response_bytes_max / 2 } else { self.response_bytes_max };
         if waiting > 0 && waiting + bytes > share {
             return Err(format!("{waiting} bytes of responses are queued for slow connections"));
         }

@@ -46,7 +46,7 @@ pub(super) async fn run(node: NodeId, client: Client, file: AgesFile) {
             db: &db,
             ages: &ages,
             interval: INTERVAL,
-            bytes_max: DEADLINE_BYTES_MAX,
+            bytes_max: db.knobs().memory.share(DEADLINE_BYTES_MAX),
             used_bytes,
             report,
         };

@@ -58,7 +58,8 @@ impl Services {
         let http = |options| Http::start(options, credentials, monitor, client.another());
         let archive = |options| ArchiveThreads::start(node, options, config, client.another());
         let enforcer = || Enforcer::new(node, config, ages, credentials.access(), client.another());
-        let store = DiskStore::new(&config.directory, config.disk.reserve_free_bytes);
+        let store =
+            DiskStore::new(&config.directory, config.disk.reserve_free_bytes, config.knobs.memory);
         Ok(Self {
             names: credentials.access().map(|_| Lookups::start(client.another())).transpose()?,
             http: config.http.map(http).transpose()?,

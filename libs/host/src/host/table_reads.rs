@@ -31,7 +31,9 @@ impl TableReads {
         let _worker = Worker::start("tables", async move || {
             let _dropped = serving.await;
             let db = cluster.database(Limits::default()).await;
-            let (server, run) = TableServer::new(db, Box::new(store), Settings::new(node));
+            let mut settings = Settings::new(node);
+            settings.recent_bytes_max = db.knobs().memory.share(settings.recent_bytes_max);
+            let (server, run) = TableServer::new(db, Box::new(store), settings);
             let answer = stream::poll_fn(|cx| queue.poll_recv(cx)).for_each_concurrent(
                 RUNNING_MAX,
                 async |(client, read)| {

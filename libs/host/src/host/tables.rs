@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::TemporaryDirectory;
+use client::internal::{LogSpace, TemporaryDirectory};
 use client::snapshot::{self, Compaction, TableCompactor};
 use client::{Client, Error};
 use common::ages::VersionAges;
@@ -24,11 +24,20 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 const LARGE_BYTES: u64 = 16 << 20;
 /// These take minutes, and have a queue of their own: a small table can be large after a burst of writes.
 const HUGE_BYTES: u64 = 256 << 20;
-/// Beyond the log's reserve. It is more than served tables need.
+/// Beyond the log's reserve.
 const TEMPORARY_FREE_BYTES_MIN: u64 = 1 << 30;
+/// In a status.
+const FULL_TABLES_MAX: usize = 1000;
 
 /// The measured ages, while this node enforces retention.
 pub(super) type Duty = Option<Arc<VersionAges>>;
+
+/// Passes between the compaction and the nodes' statuses.
+#[derive(Clone, Default)]
+pub(super) struct SharedSpace {
+    pub(super) logs: watch::Sender<LogSpace>,
+    pub(super) full_tables: watch::Sender<Vec<u64>>,
+}
 
 /// These run beside the passes, so that small tables do not wait for them.
 #[derive(Default)]
@@ -42,6 +51,7 @@ pub(super) async fn compact(
     client: Client,
     groups: Rc<Groups>,
     duty: watch::Receiver<Duty>,
+    space: SharedSpace,
     mut compactor: TableCompactor,
 ) {
     let mut large = LargeCompactions::default();
@@ -50,11 +60,13 @@ pub(super) async fn compact(
         tokio::time::sleep(PASS_INTERVAL).await;
         let Some(ages) = duty.borrow().clone() else {
             large.cancel();
+            space.full_tables.send_replace(Vec::new());
             continue;
         };
         // The retention pass reports an unavailable cluster.
         let found = client.handle().look_up(vec![Selector::Tables]).await;
         if !found.is_ok_and(|catalog| catalog.tables().next().is_some()) {
+            space.full_tables.send_replace(Vec::new());
             continue;
         }
         let lowest = groups.lowest(&client).await;
@@ -70,7 +82,10 @@ pub(super) async fn compact(
                 snapshot::compact(client.handle(), table, &settings).await.map(drop)
             })
         };
+        compactor.space.clone_from(&space.logs.borrow());
         let failed = compactor.pass_deferring(client.handle(), &ages, offset, defer).await;
+        let full = compactor.full_tables().take(FULL_TABLES_MAX).map(|table| table.0);
+        space.full_tables.send_replace(full.collect());
         for (table, error) in failed.unwrap_or_default() {
             tracing::warn!(code = "compaction_failed", stream = %table, "{error}");
         }

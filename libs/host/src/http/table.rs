@@ -112,6 +112,10 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Blocks repaired from another replica";
     "millrace_logserver_waits": Gauge(status.log.waiting_for.len()),
         "Conditions that the log server waits for; status names them";
+    "millrace_logserver_used_bytes": Gauge(status.space.as_ref()?.used_bytes),
+        "Size of the log's segments";
+    "millrace_logserver_free_bytes": Gauge(status.space.as_ref()?.free_bytes),
+        "Space that the log has left for commits";
     "millrace_disk_flushes_total": Counter(status.disk.flushes),
         "Flushes of any file";
     "millrace_disk_writes_total": Counter(status.disk.writes),
@@ -144,6 +148,8 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Connections from nodes that were refused";
     "millrace_process_cpu_seconds": Microseconds(status.process.cpu_us),
         "Total CPU time of the process";
+    "millrace_process_memory_budget_bytes": Gauge(status.memory.as_ref()?.budget_bytes),
+        "The node's memory budget";
     "millrace_process_resident_bytes": Gauge(status.process.rss_bytes?),
         "Memory of the process";
     "millrace_archive_lag_seconds": Milliseconds(status.archive.lag_ms),

@@ -36,7 +36,7 @@ use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
 /// The parts of objects that the log server's reads keep in memory.
-const CACHE_BYTES: u64 = 256 << 20;
+const CACHE_BYTES: usize = 256 << 20;
 /// The archiver reads only directories twice.
 const ARCHIVER_CACHE_BYTES: u64 = 8 << 20;
 /// The pause after an error.
@@ -116,11 +116,12 @@ impl ArchiveThreads {
         // Until a manifest is read, the lag counts from the start.
         state.lock().status.time = wall();
 
+        let cache_bytes = host.knobs.memory.share(CACHE_BYTES) as u64;
         let for_reads = (options.clone(), options.settings(host), state.clone(), sender);
         let for_archiver = for_reads.clone();
         let reads = Worker::start("archive reads", async move || {
             let (options, settings, state, events) = for_reads;
-            let reader = Reader::new(options.bucket(), CACHE_BYTES);
+            let reader = Reader::new(options.bucket(), cache_bytes);
             Reads { reader, settings, state, events, refusal: None.into() }
                 .run(queue, newest, file)
                 .await;

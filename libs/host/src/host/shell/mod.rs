@@ -220,6 +220,9 @@ impl Shell {
         self.dial_due_watches(now);
         let is_waiting = self.disk.driver().is_waiting_for_space();
         self.step(Input::WaitingForSpace(is_waiting));
+        if self.disk.take_measurement_due(now) {
+            self.step(Input::MeasureSpace);
+        }
         if self.monitor.take_due(now) {
             self.observe(now);
         }

@@ -5,13 +5,14 @@ use std::time::Instant;
 use common::message::StatusReply;
 use common::wire::Envelope;
 use common::{Endpoint, Epoch, RequestId, Role};
+use node::internal::Input;
 use status::Status;
 
 use super::Shell;
 use crate::host::mesh::Mesh;
 use crate::host::monitor::SUMMARY_REQUEST;
-use crate::host::process;
 use crate::host::register::RegisterThread;
+use crate::host::{process, space};
 
 impl Shell {
     pub(super) fn handle_status(&mut self, to: Endpoint, request: RequestId) {
@@ -31,10 +32,12 @@ impl Shell {
         report
     }
 
-    /// The part of it that needs neither other nodes nor `/proc`.
+    /// The part of it that needs no other nodes, and not the times of all threads.
     fn local_report(&mut self) -> Status {
         self.await_proxy_jobs();
         let mut status = self.machine.report();
+        status.space = node::internal::space(self.machine.node(), self.machine.knobs());
+        status.memory = cli_support::memory::status(self.machine.knobs().memory);
         self.disk.report(&mut status);
         self.meters.report(&mut status);
         self.network.report(&mut status);
@@ -52,6 +55,11 @@ impl Shell {
         let status = self.local_report();
         let cluster = self.monitor.overview(status);
         self.services.archive.iter().for_each(|archive| archive.note_nodes(&cluster));
+        if let Some(enforcer) = &self.services.enforcer {
+            enforcer
+                .note_space(space::for_compaction(&cluster, self.machine.knobs().segment_bytes));
+        }
+        self.step(Input::Space(space::for_proxies(&cluster)));
         self.monitor.observe(now, cluster);
     }
 }

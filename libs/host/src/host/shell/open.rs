@@ -61,8 +61,10 @@ impl Shell {
 
         let bound = network.endpoint().local_addr().unwrap_or(config.listen);
         let nodes = place.map(Place::addresses).unwrap_or_default();
-        let guard = credentials.access().map(Guard::new);
-        let peers = Peers::new(peer, nodes.len() > 1, guard, network.options().connections_max);
+        let memory = config.knobs.memory;
+        let guard = credentials.access().map(|access| Guard::new(access, memory));
+        let peers =
+            Peers::new(peer, nodes.len() > 1, guard, network.options().connections_max, memory);
         let client = OwnClient::new(tls.own_client, bound, nodes, &config.knobs);
         let monitor = Monitor::default();
         let services = Services::start(peer.node, config, ages, &credentials, &monitor, client)?;

@@ -1,0 +1,43 @@
+//! Takes the space of the logs from the nodes' statuses, for proxies and the compaction of tables.
+
+use client::internal::LogSpace;
+use common::{NodeId, StreamId};
+use node::internal::SpaceReport;
+use status::Status;
+
+use crate::health::Overview;
+
+pub(super) fn for_proxies(cluster: &Overview) -> SpaceReport {
+    let retention = cluster.live().filter_map(|node| node.retention.as_ref());
+    SpaceReport {
+        full_logs: log_servers(cluster)
+            .filter(|node| is_full(node))
+            .filter_map(free_bytes)
+            .collect(),
+        full_tables: retention.flat_map(|of| &of.full_tables).copied().map(StreamId).collect(),
+    }
+}
+
+pub(super) fn for_compaction(cluster: &Overview, segment_bytes: u64) -> LogSpace {
+    // With an archive, evictions free space while a snapshot is written.
+    let limited = || log_servers(cluster).filter(|node| !node.archive.enabled);
+    LogSpace {
+        free_bytes: limited().filter_map(free_bytes).collect(),
+        is_full: limited().any(is_full),
+        segment_bytes,
+    }
+}
+
+fn log_servers(cluster: &Overview) -> impl Iterator<Item = &Status> {
+    cluster
+        .live()
+        .filter(|node| cluster.plan().is_some_and(|of| of.log_servers.contains(&node.node)))
+}
+
+fn is_full(node: &Status) -> bool {
+    node.log.state == "full"
+}
+
+fn free_bytes(node: &Status) -> Option<(NodeId, u64)> {
+    Some((NodeId(node.node.strip_prefix('n')?.parse().ok()?), node.space.as_ref()?.free_bytes))
+}
