@@ -110,8 +110,8 @@ BENCHMARKS = {
     "table": Benchmark(2, "", bench(["table"], "table --updates 2000"), tables.table),
     "get": Benchmark(8, "time venv", script("interop", "large_table", "large_table --short"), tables.get),
     "api": Benchmark(1, "go etcd venv", module("api"), tables.api),
-    "counter": Benchmark(2, "go etcd postgres venv", module("counter"), tables.counter, is_on_page=False),
-    "queue": Benchmark(2, "go venv", module("queue"), tables.queue, is_on_page=False),
+    "counter": Benchmark(2, "go etcd postgres venv", module("counter"), tables.counter),
+    "queue": Benchmark(2, "go venv", module("queue"), tables.queue),
     "kafka": Benchmark(4, "java venv", module("gateway.throughput"), tables.kafka),
     "kafka-transactions": Benchmark(
         3, "java venv", module("gateway.transactions"), tables.kafka_transactions
