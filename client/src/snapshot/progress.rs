@@ -87,9 +87,12 @@ impl Progress {
         // The chunks of a running compaction do not count against it.
         self.is_full = is_urgent && !self.running.map_or(space, |of| of.space).fits(state, last);
         let is_wanted = if is_urgent || space.is_log_full {
-            // The records that the last snapshot has replaced should go before the next is written.
+            // A further snapshot frees nothing until the last one's trim, but may let puts continue.
+            let may_begin = last.through <= trim_through
+                || self.is_due(pass, state)
+                || (self.is_full && bytes_from(state, last.end_offset) > last.bytes);
             is_large
-                && (last.through <= trim_through || bytes_from(state, last.end_offset) > last.bytes)
+                && may_begin
                 && (last.end_offset < state.next_offset || self.drops_tombstones(pass))
         } else {
             self.is_due(pass, state)
