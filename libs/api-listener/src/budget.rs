@@ -57,8 +57,8 @@ impl Budget {
         self.check_besides(0)
     }
 
-    /// A call that exceeds a limit all alone must still be able to finish.
-    fn check_besides(&self, own_bytes: usize) -> Result<()> {
+    /// Leaves so many bytes uncounted.
+    pub(super) fn check_besides(&self, own_bytes: usize) -> Result<()> {
         self.check_within(self.0.node_bytes_max.saturating_add(own_bytes))?;
         if self.0.used[1].load(Relaxed) >= CONNECTION_BYTES_MAX + own_bytes {
             return Err(overloaded(CONNECTION_BYTES_MAX));
@@ -143,6 +143,7 @@ impl Caller for Metered {
     fn reserve(&self, bytes: usize) -> Result<()> {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
         *charge = charge.0.charge(0);
+        // A request that exceeds a limit all alone must still be able to finish.
         if bytes == 0 {
             Ok(())
         } else {
@@ -166,7 +167,10 @@ impl AsRef<[u8]> for Charged {
 }
 
 fn overloaded(limit: usize) -> Error {
-    Error::new(Code::Overloaded, format!("open calls have reached their limit of {limit} bytes"))
+    Error::new(
+        Code::Overloaded,
+        format!("open calls have reached their limit of {limit} bytes, a share of --memory-bytes"),
+    )
 }
 
 #[test]

@@ -29,8 +29,9 @@ use crate::service::{HEALTH_PATH, PULLS_MAX, REFLECTION_PATH, Service};
 /// What a call counts for beside its request, and how often the commit path copies a request.
 const CALL_BYTES: usize = 32 << 10;
 const REQUEST_COPIES: usize = 3;
-/// Watermarks and single changes pass while memory is short.
-const SMALL_RESPONSE_BYTES: usize = 4 << 10;
+/// Watermarks and single changes have a reserve, so that they do not wait for stalled pulls.
+const SMALL_RESPONSE_BYTES: usize = 8 << 10;
+const SMALL_RESERVE_BYTES: usize = 16 << 20;
 /// A connection is closed if it has had no permitted request by then.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// For the health checks that such a connection may have open.
@@ -289,10 +290,12 @@ impl Connection {
             let held = held.clone();
             async move {
                 let (login, budget, service, ..) = &*held;
-                if message.len() > SMALL_RESPONSE_BYTES {
+                let is_small = message.len() <= SMALL_RESPONSE_BYTES;
+                if !is_small {
                     service.check_memory_for_pull()?;
                 }
-                while budget.check().is_err() {
+                while budget.check_besides(if is_small { SMALL_RESERVE_BYTES } else { 0 }).is_err()
+                {
                     sleep(BUDGET_POLL_INTERVAL).await;
                 }
                 throttle(login.as_deref(), Direction::Read, Duration::MAX).await?;
