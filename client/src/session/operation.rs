@@ -208,9 +208,17 @@ impl Session {
             {
                 operation.damage_count += 1;
                 let wait = operation.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-                // A timeout would hide the damage.
+                // A plain timeout would hide the damage. With other replicas, a later call can succeed.
                 if cx.now.plus(2 * wait) >= operation.deadline {
-                    return self.finish_operation(key, Err(refusal.into()));
+                    let error = if self.cluster.view().is_some_and(|view| view.replication > 1) {
+                        Error::new(
+                            Code::TimedOut,
+                            format!("waiting for an intact replica: {refusal}"),
+                        )
+                    } else {
+                        refusal.into()
+                    };
+                    return self.finish_operation(key, Err(error));
                 }
                 return self.alarms.set(Item::Operation(key), cx.now.plus(wait));
             }
