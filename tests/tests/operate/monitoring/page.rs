@@ -96,6 +96,8 @@ fn streams_lag_and_records_are_exact_and_bounded() {
     {
         assert_eq!(read(&node, &format!("/api/records{query}"))["code"], code, "{query}");
     }
+    // The overview follows at the node's next tick.
+    wait_until(|| read(&node, "/api/overview")["recoveries"][0].is_object());
     let overview = read(&node, "/api/overview");
     assert_eq!(overview["recoveries"].as_array().unwrap().last().unwrap()["cause"], "start");
 }
