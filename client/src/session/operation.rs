@@ -208,7 +208,7 @@ impl Session {
             {
                 operation.damage_count += 1;
                 let wait = operation.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
-                // A plain timeout would hide the damage. A trim needs all replicas, so a later one may succeed.
+                // A plain timeout would hide the damage. A trim can succeed without this replica later.
                 if cx.now.plus(2 * wait) >= operation.deadline {
                     let error = if matches!(operation.work, Work::Trim(_))
                         && self.cluster.view().is_some_and(|view| view.replication > 1)
