@@ -229,6 +229,7 @@ impl Session {
         let wait = Duration::from_millis(cx.knobs.retransmit_ms);
         let sent = Sent { proxy, number, answered_below, epoch, since: cx.now, wait };
         commit.phase = if is_fence { Phase::FenceSent(sent) } else { Phase::Sent(sent) };
+        commit.refusal = None;
         commit.fenced |= is_fence;
         commit.is_in_doubt |= is_fence;
         cx.send(proxy, epoch, request);
@@ -262,7 +263,10 @@ impl Session {
                     "no proxy accepted the transaction within client_timeout_ms ({ms}); it waited \
                     for {awaited}"
                 );
-                let refusal = self.cluster.explain(Refusal::new(Code::TimedOut, detail));
+                // A retry that is due just before the deadline can wake after it.
+                let refusal = commit.refusal.take().filter(|_| is_serving);
+                let refusal = refusal.unwrap_or_else(|| Refusal::new(Code::TimedOut, detail));
+                let refusal = self.cluster.explain(refusal);
                 return self.finish_commit(cx, key, Err(refusal.into()));
             }
             self.alarms.set(Item::Commit(key), commit.deadline);
@@ -436,6 +440,7 @@ impl Session {
             self.alarms.set(Item::Commit(key), commit.deadline);
             return self.begin_attempt(cx, key);
         }
+        commit.refusal = Some(refusal);
         self.alarms.set(Item::Commit(key), cx.now.plus(wait));
     }
 

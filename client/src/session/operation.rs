@@ -202,14 +202,13 @@ impl Session {
                 self.retention.source = Source::Copy;
             }
             // Another replica can answer, and the next epoch leaves the damaged one out.
-            (_, Reply::Refused(refusal))
-                if refusal.code() == Code::Corrupt
-                    && operation.damage_count < DAMAGED_REPLIES_MAX =>
-            {
+            (_, Reply::Refused(refusal)) if refusal.code() == Code::Corrupt => {
                 operation.damage_count += 1;
                 let wait = operation.backoff.next(cx.knobs.client_backoff_ms_max, cx.rng);
                 // A plain timeout would hide the damage. A trim can succeed without this replica later.
-                if cx.now.plus(2 * wait) >= operation.deadline {
+                if operation.damage_count > DAMAGED_REPLIES_MAX
+                    || cx.now.plus(2 * wait) >= operation.deadline
+                {
                     let error = if matches!(operation.work, Work::Trim(_))
                         && self.cluster.view().is_some_and(|view| view.replication > 1)
                     {

@@ -37,6 +37,8 @@ pub(in crate::session) struct Commit {
     pub(super) phase: Phase,
     pub(super) backoff: Backoff,
     pub(super) attempts: u32,
+    /// The reason for the retry that has not been sent yet.
+    pub(super) refusal: Option<Refusal>,
     /// How many of its requests have timed out.
     pub(super) timeouts: u32,
     /// Whether a fence of the current id has been sent.
@@ -122,6 +124,7 @@ impl Commit {
             backoff: Backoff::default(),
             members: Vec::new(),
             attempts: 0,
+            refusal: None,
             timeouts: 0,
             fenced: false,
             is_in_doubt: false,

@@ -111,6 +111,8 @@ pub(super) struct Fake {
     pub(super) lagging: u32,
     /// Log servers that cannot read their index.
     pub(super) damaged: Vec<NodeId>,
+    /// The outcome of every commit.
+    pub(super) refusal: Option<Refusal>,
     /// The number of each pull, and what it wants.
     pub(super) pulls: Vec<(RequestId, Version)>,
     pub(super) done: Vec<Completion>,
@@ -167,6 +169,7 @@ impl Fake {
             waiting: Vec::new(),
             lagging: 0,
             damaged: Vec::new(),
+            refusal: None,
             pulls: Vec::new(),
             done: Vec::new(),
             commit_requests: 0,
@@ -555,6 +558,8 @@ impl Fake {
             let is_broken = lane.is_some_and(|lane| admission.lanes[&lane].1);
             if is_broken {
                 CommitOutcome::Refused(Refusal::new(Code::LaneBroken, "broken"))
+            } else if let Some(refusal) = &self.refusal {
+                CommitOutcome::Refused(refusal.clone())
             } else {
                 self.verdict(&request)
             }
