@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 pub(crate) trait Field: Sized {
     const EXPECTED: &str;
+    /// Off by default: a key that a script failed to find must not select the whole table.
+    const ALLOWS_NULL: bool = false;
     fn to_json(&self) -> Value;
     fn from_json(json: Value) -> Option<Self>;
 }
@@ -46,6 +48,7 @@ impl Field for Bytes {
 
 impl Field for u32 {
     const EXPECTED: &str = "an unsigned 32-bit integer";
+    const ALLOWS_NULL: bool = true;
 
     fn to_json(&self) -> Value {
         (*self).into()
@@ -92,7 +95,6 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// `null` is refused: a key that a script failed to find must not select the whole table.
 impl<T: Field> Field for Option<T> {
     const EXPECTED: &str = T::EXPECTED;
 
@@ -101,19 +103,36 @@ impl<T: Field> Field for Option<T> {
     }
 
     fn from_json(json: Value) -> Option<Self> {
-        T::from_json(json).map(Some)
+        if json.is_null() && T::ALLOWS_NULL { Some(None) } else { T::from_json(json).map(Some) }
     }
 }
 
-/// Also takes forms such as `1e3` and `5.0`, unless they are large enough to have been rounded.
+/// Also takes forms such as `1e3` and `5.0`.
 fn integer(json: &Value) -> Option<i128> {
+    // The parser has rounded such a number to a double, which can have changed a larger one.
     const EXACT_MAX: f64 = 1e12;
-    let (whole, float) = match json {
-        Value::Number(number) => (number.as_i128(), number.as_f64()),
-        Value::String(text) => (text.parse().ok(), text.parse().ok()),
-        _ => return None,
-    };
-    whole.or(float.filter(|of| of.fract() == 0.0 && of.abs() <= EXACT_MAX).map(|of| of as i128))
+    match json {
+        Value::Number(number) => number.as_i128().or_else(|| {
+            let float = number.as_f64()?;
+            (float.fract() == 0.0 && float.abs() <= EXACT_MAX).then_some(float as i128)
+        }),
+        Value::String(text) => text.parse().ok().or_else(|| whole_decimal(text)),
+        _ => None,
+    }
+}
+
+fn whole_decimal(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    whole.parse::<i128>().ok()?;
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
+    if exponent < 0 {
+        (digits % scale == 0).then(|| digits / scale)
+    } else {
+        digits.checked_mul(scale)
+    }
 }
 
 pub(crate) mod op {
@@ -143,4 +162,14 @@ fn integers_and_base64_have_several_spellings() {
     for text in ["+/8=", "+/8", "-_8=", "-_8"] {
         assert_eq!(Bytes::from_json(json!({"base64": text})), Some(vec![251, 255].into()));
     }
+}
+
+#[test]
+fn strings_are_not_rounded_and_only_32_bit_fields_take_null() {
+    for bad in ["1.00000000000000001", "1e-400", "1e400", "15e-1", ".-5e2", "e1"] {
+        assert_eq!(i64::from_json(bad.into()), None, "{bad}");
+    }
+    assert_eq!(i64::from_json("-9.0071992547409930e15".into()), Some(-9_007_199_254_740_993));
+    assert_eq!(Option::<u32>::from_json(Value::Null), Some(None));
+    assert_eq!(Option::<u64>::from_json(Value::Null), None);
 }
