@@ -275,9 +275,10 @@ impl<'a> Writer<'a> {
     async fn append(&mut self, value: Vec<u8>) -> Result<WallTime, Error> {
         let value = bytes::Bytes::from(value);
         let mut waits_left = self.settings.bytes_max.map_or(0, |_| FULL_LOG_WAITS_MAX);
+        let mut was_too_old = false;
         loop {
             match self.try_append(value.clone()).await {
-                Err(error) if error.code() == Code::TooOld => return self.try_append(value).await,
+                Err(error) if error.code() == Code::TooOld && !was_too_old => was_too_old = true,
                 Err(error) if error.code() == Code::DiskFull && waits_left > 0 => {
                     waits_left -= 1;
                     self.wait_a_second().await?;

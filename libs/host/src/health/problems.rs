@@ -211,7 +211,7 @@ impl Problems<'_> {
             && MemoryBudget::new(memory.budget_bytes).is_short(memory.resident_bytes)
         {
             let what = format!("{node} is near its memory budget of {} bytes", memory.budget_bytes);
-            let action = "Its API serves few pulls. Give it more memory, or raise --memory-bytes.";
+            let action = "Slow pulls can fail. Give it more memory, or raise --memory-bytes.";
             self.add(Level::Warning, "memory_short", what, action);
         }
         if summary.log.damage.damaged > 0 {

@@ -64,8 +64,8 @@ pub(super) async fn compact(
             continue;
         };
         // The retention pass reports an unavailable cluster.
-        let found = client.handle().look_up(vec![Selector::Tables]).await;
-        if !found.is_ok_and(|catalog| catalog.tables().next().is_some()) {
+        let Ok(catalog) = client.handle().look_up(vec![Selector::Tables]).await else { continue };
+        if catalog.tables().next().is_none() {
             space.full_tables.send_replace(Vec::new());
             continue;
         }
