@@ -237,3 +237,10 @@ async fn describe(client: &Client, names: &[String], output: Output) -> Result<(
     }
     Ok(())
 }
+
+/// The name of a stream that the user gave by name or by id.
+pub(super) async fn name_of(client: &Client, given: &str) -> Result<String> {
+    let stream = find_stream(client, given).await?;
+    let catalog = client.handle().look_up(vec![Selector::Id(stream)]).await?;
+    Ok(catalog.name(stream).unwrap_or(given).to_owned())
+}

@@ -6,6 +6,7 @@ use common::Offset;
 use millrace_client::{Database, Limits, ReadOptions};
 
 use super::{Failure, Output, Printer, PullArgs, describe, warn_of_trims};
+use crate::cli::stream::name_of;
 
 const PAGE_RECORDS_MAX: u64 = 10_000;
 
@@ -15,7 +16,7 @@ pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Re
         return Err(Failure::usage(what).into());
     };
     let db = Database::on_client(client.clone(), Limits::default()).await?;
-    let stream = db.find(name).await?;
+    let stream = db.find(&name_of(&client, name).await?).await?;
     let names = [(stream.id(), name.as_str())].into();
     let mut printer = Printer {
         args,
