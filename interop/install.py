@@ -12,6 +12,7 @@ from zipfile import ZipFile
 from interop.harness import INSTALL_SECONDS, SOURCE, TARGET, Argument, Failure, run
 
 KCAT_VERSION = "1.7.1"
+KUBERNETES_VALIDATE_VERSION = "1.37.0"
 SCHEMATHESIS_VERSION = "4.32.5"
 COPY_JARS = (
     *("mvn", "-q", "-B", f"-Dmaven.repo.local={TARGET}/maven", "-DoutputDirectory=jars"),
@@ -98,27 +99,22 @@ def nginx() -> list[Argument]:
 
 @cache
 def schemathesis() -> Path:
-    """In its own environment, so that the quick checks do not install it."""
+    return python_program("schemathesis", SCHEMATHESIS_VERSION)
 
-    def download(directory: Path) -> None:
-        slowly(sys.executable, "-m", "venv", directory)
-        slowly(directory / "bin/pip", "install", "--no-compile", f"schemathesis=={SCHEMATHESIS_VERSION}")
 
-    return once("schemathesis", SCHEMATHESIS_VERSION, download) / "bin/schemathesis"
+@cache
+def kubernetes_validate() -> Path:
+    return python_program("kubernetes-validate", KUBERNETES_VALIDATE_VERSION)
 
 
 @cache
 def grpcurl() -> str | Path:
-    """The host's grpcurl, or else conda-forge's."""
-    if found := shutil.which("grpcurl"):
-        return found
-    if not shutil.which("micromamba"):
-        raise Failure("grpcurl is not on PATH: install it, or micromamba")
+    return conda_program("grpcurl", "grpcurl")
 
-    def download(directory: Path) -> None:
-        slowly("micromamba", "create", "-qy", "-p", directory / "env", "-c", "conda-forge", "grpcurl")
 
-    return once("grpcurl", "conda-forge", download) / "env/bin/grpcurl"
+@cache
+def helm() -> str | Path:
+    return conda_program("helm", "kubernetes-helm")
 
 
 @cache
@@ -126,6 +122,29 @@ def chromedriver() -> str:
     if found := shutil.which("chromedriver"):
         return found
     raise Failure("chromedriver is not on PATH: install the packages chromium and chromium-driver")
+
+
+def python_program(name: str, version: str) -> Path:
+    """In its own environment, so that the quick checks do not install it."""
+
+    def download(directory: Path) -> None:
+        slowly(sys.executable, "-m", "venv", directory)
+        slowly(directory / "bin/pip", "install", "--no-compile", f"{name}=={version}")
+
+    return once(name, version, download) / "bin" / name
+
+
+def conda_program(name: str, package: str) -> str | Path:
+    """The host's program, or else conda-forge's."""
+    if found := shutil.which(name):
+        return found
+    if not shutil.which("micromamba"):
+        raise Failure(f"{name} is not on PATH: install it, or micromamba")
+
+    def download(directory: Path) -> None:
+        slowly("micromamba", "create", "-qy", "-p", directory / "env", "-c", "conda-forge", package)
+
+    return once(name, "conda-forge", download) / "env/bin" / name
 
 
 def unpack_debian(name: str, version: str, directory: Path) -> None:

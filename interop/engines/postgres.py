@@ -16,8 +16,14 @@ DECODING = ("wal_level=logical", "fsync=off")
 
 class Postgres:
     def __init__(
-        self, context: Context, settings: Sequence[str] = DECODING, tls: tuple[Path, Path] | None = None
+        self,
+        context: Context,
+        settings: Sequence[str] = DECODING,
+        tls: tuple[Path, Path] | None = None,
+        prefix: Sequence[str] = (),
     ) -> None:
+        """`prefix` precedes the server's command, for example to enter a network namespace."""
+        self.prefix = prefix
         self.programs = find_programs()
         self.port, self.password = free_port(), secrets.token_hex(8)
         self.url = f"postgres://{USER}@{HOST}:{self.port}/postgres"
@@ -67,12 +73,13 @@ class Postgres:
     def sql(self, statements: str) -> str:
         """Runs the statements in one transaction, and returns the rows."""
         psql = (self.programs / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align")
-        return run(*psql, "--command", statements, self.url, env={"PGPASSWORD": self.password})
+        return run(*self.prefix, *psql, "--command", statements, self.url, env={"PGPASSWORD": self.password})
 
     def _start(self, name: str, data: Path, port: int) -> Server:
         server = Server(
             self.context,
             self.context.directory / f"{name}.log",
+            *self.prefix,
             *self.as_owner,
             *(self.programs / "postgres", "-D", data, "-h", HOST, "-p", port, "-k", ""),
             *(f"--{setting}" for setting in self.settings),
