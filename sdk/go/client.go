@@ -29,9 +29,13 @@ func NewClient(options Options) (*Client, error) {
 	if err := options.check(); err != nil {
 		return nil, err
 	}
+	transport, err := options.transport()
+	if err != nil {
+		return nil, err
+	}
 	c := &Client{options: options.withDefaults()}
 	for _, address := range options.Addresses {
-		node, err := grpc.NewClient(address, c.options.dialOptions()...)
+		node, err := grpc.NewClient(address, c.options.dialOptions(transport)...)
 		if err != nil {
 			c.Close()
 			return nil, newError("bad_config", "%v", err)

@@ -27,6 +27,8 @@ type Options struct {
 	Addresses []string
 	// TLS has the CA and any client certificate, for nodes with --api-tls.
 	TLS *tls.Config
+	// TLSFiles turns TLS on, with files that can be renewed. TLS may add other settings.
+	TLSFiles TLSFiles
 	// User and Password need TLS.
 	User, Password string
 	// Timeout limits a call with all of its retries. Default: one minute; at most 30 minutes.
@@ -46,7 +48,9 @@ func (o Options) check() error {
 		return newError("bad_config", "Addresses is empty")
 	case (o.User == "") != (o.Password == ""):
 		return newError("bad_config", "User and Password must be set together")
-	case o.User != "" && o.TLS == nil:
+	case (o.TLSFiles.Certificate == "") != (o.TLSFiles.Key == ""):
+		return newError("bad_config", "TLSFiles.Certificate and TLSFiles.Key must be set together")
+	case o.User != "" && o.TLS == nil && o.TLSFiles == TLSFiles{}:
 		return newError("bad_config", "Password needs TLS")
 	case o.Timeout < 0 || o.AttemptTimeout < 0 || o.VersionBytesMax < 0:
 		return newError("bad_config", "Timeout, AttemptTimeout and VersionBytesMax cannot be negative")
@@ -69,11 +73,17 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-func (o Options) dialOptions() []grpc.DialOption {
-	transport := insecure.NewCredentials()
-	if o.TLS != nil {
-		transport = credentials.NewTLS(o.TLS)
+func (o Options) transport() (credentials.TransportCredentials, error) {
+	switch {
+	case o.TLSFiles != TLSFiles{}:
+		return newReloadingTLS(o.TLSFiles, o.TLS)
+	case o.TLS != nil:
+		return credentials.NewTLS(o.TLS), nil
 	}
+	return insecure.NewCredentials(), nil
+}
+
+func (o Options) dialOptions(transport credentials.TransportCredentials) []grpc.DialOption {
 	// gRPC's own delay grows to two minutes, during which a restarted node would stay unused.
 	reconnect := backoff.DefaultConfig
 	reconnect.BaseDelay, reconnect.MaxDelay = pauseMin, pauseMax

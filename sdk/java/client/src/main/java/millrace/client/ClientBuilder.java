@@ -6,8 +6,10 @@ import io.grpc.ChannelCredentials;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.Metadata;
 import io.grpc.TlsChannelCredentials;
+import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.security.GeneralSecurityException;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.List;
@@ -46,13 +48,13 @@ public final class ClientBuilder {
         return this;
     }
 
-    /** Trusts only the CAs in this PEM file. */
+    /** Trusts only the CAs in this PEM file. Each new connection reads it again. */
     public ClientBuilder tlsCa(Path file) {
         ca = file;
         return tls();
     }
 
-    /** Authenticates with a certificate and its PKCS #8 key, both PEM. */
+    /** Authenticates with a certificate and its PKCS #8 key, both PEM. Each new connection rereads them. */
     public ClientBuilder tlsCertificate(Path certificateFile, Path keyFile) {
         certificate = certificateFile;
         key = keyFile;
@@ -95,18 +97,16 @@ public final class ClientBuilder {
         if (!usesTls) {
             return InsecureChannelCredentials.create();
         }
-        var tls = TlsChannelCredentials.newBuilder();
-        try {
-            if (ca != null) {
-                tls.trustManager(ca.toFile());
-            }
-            if (certificate != null) {
-                tls.keyManager(certificate.toFile(), key.toFile());
-            }
-        } catch (IOException error) {
-            throw badConfig("cannot read " + error.getMessage());
+        if (ca == null && certificate == null) {
+            return TlsChannelCredentials.create();
         }
-        return tls.build();
+        try {
+            return new ReloadingTls(ca, certificate, certificate == null ? null : key).credentials();
+        } catch (FileNotFoundException error) {
+            throw badConfig("cannot read " + error.getMessage());
+        } catch (IOException | GeneralSecurityException | RuntimeException error) {
+            throw badConfig("cannot use the TLS files: " + error.getMessage());
+        }
     }
 
     private static Duration checked(String name, Duration value) {

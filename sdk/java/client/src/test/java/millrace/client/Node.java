@@ -37,6 +37,11 @@ public final class Node implements AutoCloseable {
         start();
     }
 
+    /** Has the node read its TLS files again. */
+    void reload() throws Exception {
+        run(new ProcessBuilder("sh", "-c", "kill -HUP " + process.pid()), "");
+    }
+
     /** Runs a client command against the node. */
     public void cli(String... arguments) throws Exception {
         run(command(arguments), "");
