@@ -24,10 +24,8 @@ use super::context::Context;
 use super::endpoint::QuicEndpoint;
 use super::error::{ConnectError, ConnectFailure};
 use super::unstarted::Unstarted;
-use super::{CloseCode, Connection, Event, host, quic, tcp};
+use super::{CloseCode, Connection, Event, dns, host, quic, tcp};
 
-/// Addresses of one name that are tried.
-const ADDRESSES_PER_NAME_MAX: usize = 8;
 /// The head start of an address over the next one of its name.
 const ADDRESS_DELAY: Duration = Duration::from_millis(25);
 /// How long [`Transport::Auto`] waits for TCP to connect. Only a firewall that drops packets takes so long.
@@ -116,7 +114,9 @@ impl Dial<'_> {
         let name = self.server_name.or(name).unwrap_or_else(|| host(self.address));
         let slot = Arc::clone(&context.dials).try_acquire_owned();
         let slot = slot.map_err(|_| ConnectFailure::TooMany(context.options.connections_max))?;
-        let remotes = resolve(self.address, deadline).await?;
+        let dns::Name { addresses: remotes, failure, .. } =
+            dns::resolve(self.address, deadline).await;
+        self.attempts.extend(failure.map(|failure| (self.address.to_owned(), failure)));
         let over_tcp =
             |opened, slot| Unstarted::Tcp(tcp::Unstarted::new(context, opened, vec![slot]));
 
@@ -213,28 +213,6 @@ impl Dial<'_> {
         let scheme = if transport == Transport::Tcp { "tcp://" } else { "" };
         let resolved = if remote == address { String::new() } else { format!(" ({remote})") };
         self.attempts.push((format!("{scheme}{address}{resolved}"), failure));
-    }
-}
-
-async fn resolve(address: &str, deadline: Duration) -> Result<Vec<SocketAddr>, ConnectFailure> {
-    if let Ok(literal) = address.parse() {
-        return Ok(vec![literal]);
-    }
-    if let Some((scheme, _)) = address.split_once("://") {
-        return Err(ConnectFailure::Name(format!(
-            "unknown transport {scheme:?}; use tcp:// or quic://"
-        )));
-    }
-    match timeout(deadline, tokio::net::lookup_host(address)).await {
-        Ok(Ok(found)) => {
-            let found: Vec<_> = found.take(ADDRESSES_PER_NAME_MAX).collect();
-            if found.is_empty() {
-                return Err(ConnectFailure::Name("the name resolves to no address".to_owned()));
-            }
-            Ok(found)
-        }
-        Ok(Err(error)) => Err(ConnectFailure::Name(error.to_string())),
-        Err(_) => Err(ConnectFailure::Deadline(deadline)),
     }
 }
 

@@ -46,6 +46,7 @@ mod close;
 mod connection;
 mod context;
 mod dial;
+mod dns;
 mod endpoint;
 mod error;
 mod event;

@@ -129,5 +129,8 @@ impl Watch {
 /// Whether every address has refused the connection.
 fn is_refused(error: &ConnectError) -> bool {
     let refused = ConnectFailure::Local(std::io::Error::from(Errno::CONNREFUSED).to_string());
-    !error.attempts.is_empty() && error.attempts.iter().all(|(_, failure)| *failure == refused)
+    let failures = error.attempts.iter().map(|(_, failure)| failure);
+    let mut dialed =
+        failures.filter(|failure| !matches!(failure, ConnectFailure::Name(_))).peekable();
+    dialed.peek().is_some() && dialed.all(|failure| *failure == refused)
 }
