@@ -120,8 +120,8 @@ codes! {
     /// Two processes claim one node id, or an address or directory belongs to another node or cluster. Stop
     /// the wrong process.
     216 IdentityClash "identity_clash" FixRequest,
-    /// A connecting or joining node is not authenticated. Give it a certificate for its name from the
-    /// nodes' CA.
+    /// A certificate is refused. Give a client a valid one from the clients' CA, and a node one for its name
+    /// from the nodes' CA.
     217 NotVouched "not_vouched" FixRequest,
     /// No node with this id is configured or has joined. See `millrace node list`.
     218 UnknownNode "unknown_node" FixRequest,
@@ -149,7 +149,7 @@ codes! {
     /// The client's addresses, certificates or cluster file are missing or unusable. Correct them.
     227 BadConfig "bad_config" FixRequest,
     /// The node's policy does not grant this to the principal named in the detail. Use another certificate,
-    /// or add the grant to the `--policy` file and send SIGHUP.
+    /// or add the grant to the `--policy` file.
     228 PermissionDenied "permission_denied" FixRequest,
     /// A setting of the source database prevents change capture. Change the setting named in the detail.
     230 SourceSetting "source_setting" FixRequest,

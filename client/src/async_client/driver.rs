@@ -2,14 +2,18 @@
 //! results.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use common::message::Message;
+use common::transport::tls::internal::refusal_by_peer;
 use common::transport::{CloseCode, Event as QuicEvent, QuicEndpoint};
 use common::wire::FRAME_BYTES_MAX;
-use common::{Cx, Endpoint, Incarnation, Knobs, NodeId, Output, Prng, Role, Time, Timer, WallTime};
+use common::{
+    Code, Cx, Endpoint, Incarnation, Knobs, NodeId, Output, Prng, Refusal, Role, Time, Timer,
+    WallTime,
+};
 use futures_util::StreamExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::consume_budget;
@@ -24,6 +28,8 @@ use crate::session::{CallId, Input, Session};
 const TAKEN_MAX: usize = 256;
 /// How long shutdown waits for unsent frames.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
+/// A refused certificate fails no call for this long, in which its files or the nodes' may be renewed.
+const REFUSAL_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct Inputs {
     pub(super) jobs: Jobs,
@@ -45,6 +51,8 @@ struct Driver {
     last_call: u64,
     first: Option<oneshot::Sender<Result<(), String>>>,
     is_closing: bool,
+    /// Since when the certificate is refused while no node is connected, and the tokens of those dials.
+    refusals: Option<(Instant, BTreeSet<u64>)>,
     /// Whether to dial the addresses that views list.
     discovers: bool,
 }
@@ -80,6 +88,7 @@ pub(super) async fn run(
         last_call: 0,
         first: Some(first),
         is_closing: false,
+        refusals: None,
         discovers: options.discover,
     };
     driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
@@ -216,6 +225,9 @@ impl Driver {
                 if let Ok(connection) = &outcome {
                     connection.limit_queues(queue_bytes_max(&self.knobs));
                 }
+                if let Some(why) = outcome.as_ref().err().and_then(refusal_by_peer) {
+                    self.handle_refusal(token, why, now);
+                }
                 let outcome = outcome.map_err(|error| error.to_string());
                 self.links.handle_dialled(token, outcome, now, &mut self.rng);
             }
@@ -232,6 +244,7 @@ impl Driver {
                     match self.links.handle_frame(id, &frame) {
                         Heard::Nothing => {}
                         Heard::Linked(hello, me) => {
+                            self.refusals = None;
                             let input = Input::Connected {
                                 node: hello.peer,
                                 me,
@@ -244,6 +257,25 @@ impl Driver {
                 }
             }
             QuicEvent::Opened(_) | QuicEvent::Refused { .. } => {}
+        }
+    }
+
+    fn handle_refusal(&mut self, token: u64, why: &str, now: Instant) {
+        if self.links.connections().next().is_some() {
+            return;
+        }
+        let (since, tokens) = self.refusals.get_or_insert((now, BTreeSet::new()));
+        tokens.insert(token);
+        // One node may have an outdated CA file while the others are unreachable.
+        let view = self.session.view().filter(|_| self.discovers);
+        if 2 * tokens.len() > view.map_or(0, |view| view.log_servers.len())
+            && now >= *since + REFUSAL_GRACE
+        {
+            let refusal = Refusal::new(
+                Code::NotVouched,
+                format!("the nodes refuse this client's certificate: {why}"),
+            );
+            self.drive(|session, cx| session.handle(cx, Input::CertificateRefused(refusal)));
         }
     }
 

@@ -85,6 +85,9 @@ pub(super) struct Cluster {
     pub(super) backoff: Backoff,
     /// Set when a node reports too few reachable replicas. A success or a new epoch clears it.
     pub(super) replica_shortage: Option<Refusal>,
+    /// A new connection clears it.
+    pub(super) certificate_refusal: Option<Refusal>,
+    pub(super) preferred_replica: Option<NodeId>,
 }
 
 impl Cluster {
@@ -106,6 +109,7 @@ impl Cluster {
             protocol: PROTOCOL_MIN,
             channels: BTreeMap::new(),
         };
+        self.certificate_refusal = None;
         let old = self.links.insert(peer.node, link);
         assert!(old.is_none(), "{peer:?} is connected already");
     }
@@ -162,7 +166,7 @@ impl Cluster {
         self.links.get(&node).map(|link| link.me)
     }
 
-    pub(super) fn learn(&mut self, view: ClusterView) -> Learned {
+    pub(super) fn learn(&mut self, mut view: ClusterView) -> Learned {
         if view.epoch > self.epoch() {
             self.replica_shortage = None;
         }
@@ -192,6 +196,10 @@ impl Cluster {
         if self.proxy.is_some_and(|proxy| !view.proxies.contains(&proxy)) {
             self.proxy = None;
         }
+        // A node's notice of a new epoch does not repeat them.
+        if let Some(old) = self.view.take().filter(|_| view.addresses.is_empty()) {
+            view.addresses = old.addresses;
+        }
         self.view = Some(view);
         learned
     }
@@ -209,7 +217,8 @@ impl Cluster {
     /// Replaces a general reason for which no proxy served a request by the specific one, if that is known.
     pub(super) fn explain(&self, refusal: Refusal) -> Refusal {
         let is_general = matches!(refusal.code(), Code::TimedOut | Code::Recovering);
-        self.replica_shortage.clone().filter(|_| is_general).unwrap_or(refusal)
+        let cause = self.certificate_refusal.as_ref().or(self.replica_shortage.as_ref());
+        cause.filter(|_| is_general).cloned().unwrap_or(refusal)
     }
 
     /// Picks a connected proxy, and keeps the same one for as long as it serves.

@@ -112,6 +112,8 @@ pub(crate) enum Input {
         protocol: u16,
     },
     Disconnected(Peer),
+    /// No node is connected, and they keep refusing this client's certificate.
+    CertificateRefused(common::Refusal),
     Message {
         from: Endpoint,
         epoch: Epoch,
@@ -186,6 +188,12 @@ impl Session {
     #[must_use]
     pub fn assigns_ids(&self) -> bool {
         self.cluster.assigns_ids()
+    }
+
+    /// Pulls from this node while it has the streams and responds.
+    #[doc(hidden)]
+    pub const fn prefer_replica(&mut self, node: NodeId) {
+        self.cluster.preferred_replica = Some(node);
     }
 
     /// Whether a commit could be sent now.
@@ -418,6 +426,12 @@ impl Session {
                 self.handle_tick(cx);
             }
             Input::Disconnected(peer) => self.handle_peer_down(cx, peer),
+            Input::CertificateRefused(refusal) => {
+                // These have no deadline. The other calls get the refusal at theirs.
+                self.refuse_pending_pulls(&refusal);
+                self.abandon_commits_in_doubt(cx, &refusal);
+                self.cluster.certificate_refusal = Some(refusal);
+            }
         }
         self.pump(cx);
     }

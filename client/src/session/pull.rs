@@ -162,6 +162,17 @@ impl Session {
         }
     }
 
+    /// The pullers keep their positions, so a later call continues.
+    pub(super) fn refuse_pending_pulls(&mut self, refusal: &Refusal) {
+        let is_call = |waiter: &mut Waiter| matches!(waiter, Waiter::Call(_));
+        let waiters = self.pullers.values_mut().filter_map(|puller| puller.waiter.take_if(is_call));
+        for waiter in Vec::from_iter(waiters) {
+            if let Waiter::Call(call) = waiter {
+                self.complete(call, Err(refusal.clone().into()));
+            }
+        }
+    }
+
     pub(super) fn is_pulling(&self, puller: PullerId) -> bool {
         self.pullers.get(&puller).is_some_and(|found| found.waiter.is_some())
     }
@@ -230,7 +241,9 @@ impl Session {
             let most = covers.values().max().copied().expect("every stream has a holder");
             let best: Vec<Endpoint> =
                 covers.iter().filter(|(_, count)| **count == most).map(|(at, _)| *at).collect();
-            let source = best[found.rotation as usize % best.len()];
+            let preferred = self.cluster.preferred_replica.filter(|_| !found.is_rerouted);
+            let preferred = covers.keys().copied().find(|holder| Some(holder.node) == preferred);
+            let source = preferred.unwrap_or(best[found.rotation as usize % best.len()]);
             let (here, rest): (Vec<_>, Vec<_>) =
                 left.into_iter().partition(|(_, holders)| holders.contains(&source));
             assert!(!here.is_empty(), "{source:?} covers {most} streams");
@@ -248,6 +261,7 @@ impl Session {
     fn dissolve_groups(&mut self, cx: &mut Cx<'_>, puller: PullerId) {
         let Some(found) = self.pullers.get_mut(&puller) else { return };
         found.rotation = found.rotation.wrapping_add(1);
+        found.is_rerouted = true;
         let groups = core::mem::take(&mut found.groups);
         for request in groups.into_iter().flat_map(|mut group| group.take_requests()) {
             self.withdraw_pull(cx, request);

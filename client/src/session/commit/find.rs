@@ -50,6 +50,24 @@ impl Session {
         }
     }
 
+    pub(in crate::session) fn abandon_commits_in_doubt(
+        &mut self,
+        cx: &mut Cx<'_>,
+        refusal: &common::Refusal,
+    ) {
+        let in_doubt = self
+            .commits
+            .iter()
+            .filter(|(_, commit)| matches!(commit.phase, Phase::Fence | Phase::Find(_)));
+        for key in Vec::from_iter(in_doubt.map(|(key, _)| *key)) {
+            let Some(commit) = self.commits.get_mut(&key) else { continue };
+            if let Some(request) = commit.asked.take() {
+                self.forget_request(request);
+            }
+            self.finish_commit(cx, key, Err(Error::Unknown(refusal.clone())));
+        }
+    }
+
     /// Looks up the id through at least `at_least`, after which no request sent so far can commit under it.
     pub(super) fn find_id(&mut self, cx: &mut Cx<'_>, key: Key, at_least: Version) {
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");

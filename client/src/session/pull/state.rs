@@ -157,6 +157,8 @@ pub(in crate::session) struct Puller {
     pub(super) groups: Vec<Group>,
     /// Chooses among equally good sources. Starts at random, and advances whenever the groups are dissolved.
     pub(super) rotation: u32,
+    /// Whether it has left a source, after which no replica is preferred.
+    pub(super) is_rerouted: bool,
     pub(super) waiter: Option<Waiter>,
     /// This field and the next four are reset whenever `position` advances.
     pub(super) backoff: Backoff,

@@ -36,6 +36,8 @@ use crate::durable;
 
 mod crypto;
 mod files;
+#[doc(hidden)]
+pub mod internal;
 mod nodes;
 mod pinned;
 mod reload;

@@ -107,7 +107,8 @@ impl ClientCertVerifier for OrItself {
         if *end_entity == self.certificate {
             return Ok(ClientCertVerified::assertion());
         }
-        self.others.verify_client_cert(end_entity, intermediates, now)
+        let verified = self.others.verify_client_cert(end_entity, intermediates, now);
+        verified.inspect_err(|error| super::internal::report_refusal(end_entity, error))
     }
 
     fn verify_tls12_signature(
