@@ -127,6 +127,7 @@ impl Connection {
                 .resolve_topic_ids(body.topics.iter_mut().map(|of| (of.topic_id, &mut of.topic)))
                 .await;
         }
+        body.max_bytes = body.max_bytes.min(self.guard.fetch_bytes_max());
         let handle = |body| gateway.fetch(body, request.version, &self.fetcher);
         let mut response = self.guard.handle(body, handle).await;
         if let Some(session) = &mut self.fetch_session {

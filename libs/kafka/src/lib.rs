@@ -196,8 +196,14 @@ impl Gateway {
             isolated_budget: budget(fetch::ISOLATED_BYTES_MAX),
         });
         let session = gateway.session.clone();
+        let node = common::NodeId(gateway.config.broker_id as u64);
         gateway.runtime.spawn(Box::pin(async move {
-            let _closed = session.with(|session, _| session.set_pullers_max(PULLERS_MAX)).await;
+            let _closed = session
+                .with(move |session, _| {
+                    session.set_pullers_max(PULLERS_MAX);
+                    session.prefer_replica(node);
+                })
+                .await;
         }));
         gateway.runtime.spawn(Box::pin(gateway.clone().run_heartbeats()));
         gateway.runtime.spawn(Box::pin(gateway.clone().run_group_timers()));

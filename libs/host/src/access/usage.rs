@@ -12,6 +12,8 @@ use super::{Access, Direction, Principal};
 /// A principal's refusals are logged this often at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MS: u32 = 100;
+/// A response gets at most this part of a second's bytes.
+const READS_PER_SECOND_MIN: u64 = 8;
 /// Principals in the status and in metrics.
 const REPORTED_MAX: usize = 1000;
 
@@ -175,7 +177,14 @@ impl Account {
         Err(refusal)
     }
 
-    pub(crate) fn rate(&self, direction: Direction) -> Option<u64> {
+    /// The size of one pull or fetch. If all connections read at once, they take one second of the rate, so
+    /// none of them makes another wait long enough to be refused.
+    pub(crate) fn read_bytes_max(&self) -> Option<u64> {
+        let rate = self.rate(Direction::Read)?;
+        Some(rate.div_ceil(lock(&self.usage).connections.count().max(READS_PER_SECOND_MIN)))
+    }
+
+    fn rate(&self, direction: Direction) -> Option<u64> {
         self.limits().rate(direction)
     }
 

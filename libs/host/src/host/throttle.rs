@@ -23,8 +23,6 @@ use crate::access::{Account, Slot};
 const DELAY_MAX: Duration = Duration::from_secs(2);
 /// Further responses of a connection leave at once. Refusals still enforce the rate.
 const DELAYED_MAX: usize = 4096;
-/// A pull gets at most this part of a second's bytes, so that a principal's readers take turns.
-const PULLS_PER_SECOND: u64 = 8;
 /// A pull that is unanswered for this long after its wait has ended counts as lost.
 const PULL_GRACE: Duration = Duration::from_secs(30);
 
@@ -135,8 +133,8 @@ impl Throttle {
         };
         let wait = Duration::from_millis(knobs.pull_wait_ms_max.min(pull.wait_ms.into()));
         self.pulls.insert(pull.request, (Instant::now() + wait + PULL_GRACE, slots));
-        if let Some(rate) = self.account.rate(Read) {
-            pull.bytes_max = rate.div_ceil(PULLS_PER_SECOND).min(pull.bytes_max.into()) as u32;
+        if let Some(bytes) = self.account.read_bytes_max() {
+            pull.bytes_max = bytes.min(pull.bytes_max.into()) as u32;
         }
         Ok(())
     }

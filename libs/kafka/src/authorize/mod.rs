@@ -56,6 +56,12 @@ pub trait Authorizer {
         Duration::ZERO
     }
 
+    /// Limits a Fetch response to the client's share of its principal's rate.
+    #[doc(hidden)]
+    fn fetch_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
     /// The limits that the client may see, for DescribeClientQuotas.
     fn quotas(&self) -> Vec<Quota> {
         Vec::new()
@@ -108,6 +114,11 @@ impl Guard {
     pub(crate) fn throttle_time_ms(&self, produced_bytes: usize, fetched_bytes: usize) -> i32 {
         let throttle = self.0.as_ref().map(|of| of.throttle(produced_bytes, fetched_bytes));
         throttle.unwrap_or_default().as_millis().try_into().unwrap_or(i32::MAX)
+    }
+
+    pub(crate) fn fetch_bytes_max(&self) -> i32 {
+        let bytes = self.0.as_ref().and_then(|authorizer| authorizer.fetch_bytes_max());
+        bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(i32::MAX)
     }
 
     pub(crate) fn shows_topic(&self, topic: &str) -> bool {

@@ -41,6 +41,22 @@ impl Layout {
         self
     }
 
+    /// The failure domain of a broker's node.
+    pub(crate) fn rack(&self, broker: i32) -> Option<&str> {
+        let known =
+            self.view.as_ref()?.addresses.iter().find(|known| known.node.0 == broker as u64)?;
+        Some(known.label.as_str()).filter(|label| !label.is_empty())
+    }
+
+    /// The live replica in `rack` to which the leader `me` sends a consumer (KIP-392).
+    pub(crate) fn read_replica(&self, me: i32, stream: StreamId, rack: &str) -> Option<BrokerId> {
+        let view = self.view.as_ref().filter(|_| self.rack(me) != Some(rack))?;
+        let (in_sync, _) = replicas(view, stream);
+        let is_near = |id: &i32| self.rack(*id) == Some(rack) && self.brokers.0.contains_key(id);
+        let is_leader = self.brokers.leader_among(stream, &in_sync) == me;
+        in_sync.into_iter().find(is_near).filter(|_| is_leader).map(BrokerId)
+    }
+
     pub(crate) fn replication(&self) -> i16 {
         self.view.as_ref().map_or(1, |view| view.replication.into())
     }

@@ -40,9 +40,11 @@ impl Gateway {
             }));
         }
         self.refresh_brokers().await.map_err(Close::outage)?;
+        let layout = self.layout().await;
         let brokers = self.listed_brokers().into_iter().map(|(id, row)| {
             message!(DescribeClusterBroker {
                 broker_id: id.into(),
+                rack: layout.rack(id).map(string),
                 host: string(&row.host),
                 port: row.port.into()
             })

@@ -21,14 +21,14 @@ mod session;
 use core::cell::{Cell, OnceCell};
 use core::pin::pin;
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use common::Time;
+use common::{StreamId, Time};
 use futures_channel::oneshot;
 use futures_util::future::{join_all, select};
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
-use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 pub(crate) use self::cache::{BatchCache, Encoding};
 pub(crate) use self::cursor::Cursors;
@@ -83,12 +83,17 @@ impl Gateway {
             fetcher.isolated.get_or_init(Rc::default);
         }
         let isolated = fetcher.isolated.get().map(Rc::as_ref);
-        let bytes_min =
-            if parts.iter().any(Result::is_err) { 0 } else { request.min_bytes.max(0) as usize };
+        let replicas = self.read_replicas(&parts, &request.rack_id).await;
+        let is_served = |part: &Part| !replicas.contains_key(&part.range.state.stream);
+        let bytes_min = if parts.iter().any(Result::is_err) || !replicas.is_empty() {
+            0
+        } else {
+            request.min_bytes.max(0) as usize
+        };
         let bytes_max = self.fetch_budget.free_bytes().clamp(BYTES_MIN, BYTES_MAX);
         let bytes_max = bytes_max.min(request.max_bytes.max(0) as usize);
         self.fill(
-            &mut Vec::from_iter(parts.iter_mut().flatten()),
+            &mut Vec::from_iter(parts.iter_mut().flatten().filter(|part| is_served(part))),
             isolated,
             bytes_min,
             bytes_max,
@@ -96,9 +101,11 @@ impl Gateway {
         )
         .await;
 
-        let mut results = parts
-            .iter_mut()
-            .map(|part| part.as_mut().map_err(|failure| failure.clone())?.respond(self));
+        let mut results = parts.iter_mut().map(|part| {
+            let part = part.as_mut().map_err(|failure| failure.clone())?;
+            let replica = replicas.get(&part.range.state.stream).copied();
+            Ok(part.respond(self)?.with_preferred_read_replica(replica.unwrap_or(BrokerId(-1))))
+        });
         let responses = request.topics.into_iter().map(|topic| {
             let partitions =
                 topic.partitions.iter().zip(&mut results).map(|(partition, result)| {
@@ -117,8 +124,27 @@ impl Gateway {
             })
         });
         let response = message!(FetchResponse { responses: responses.collect() });
-        self.read_ahead(parts.into_iter().flatten().collect(), fetcher, bytes_max);
+        self.read_ahead(
+            parts.into_iter().flatten().filter(is_served).collect(),
+            fetcher,
+            bytes_max,
+        );
         response
+    }
+
+    /// The partitions that a consumer in `rack` should fetch from another broker.
+    async fn read_replicas(
+        &self,
+        parts: &[Result<Part>],
+        rack: &str,
+    ) -> BTreeMap<StreamId, BrokerId> {
+        if rack.is_empty() {
+            return BTreeMap::new();
+        }
+        let layout = self.layout().await;
+        let replica =
+            |stream| Some((stream, layout.read_replica(self.config.broker_id, stream, rack)?));
+        parts.iter().flatten().filter_map(|part| replica(part.range.state.stream)).collect()
     }
 
     /// A consumer has one fetch in flight, so a lagging one's next records are pulled while it handles these.

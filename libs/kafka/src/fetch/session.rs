@@ -97,6 +97,7 @@ impl Session {
                 core::mem::replace(&mut entry.reported, bounds) != bounds
                     || bounds.is_none()
                     || has_records
+                    || data.preferred_read_replica.0 >= 0
             });
         }
         response.responses.retain(|topic| !topic.partitions.is_empty());

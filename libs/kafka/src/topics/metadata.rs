@@ -84,6 +84,7 @@ impl Gateway {
         let listed = self.listed_brokers().into_iter().map(|(id, row)| {
             message!(MetadataResponseBroker {
                 node_id: id.into(),
+                rack: layout.rack(id).map(string),
                 host: string(&row.host),
                 port: row.port.into()
             })
