@@ -128,6 +128,9 @@ bugs! {
     PushRepeated "L10" "A proxy resends pushes that are on their way." ["O20.bytes"],
     StarvedNodeStays "L11" "Roles stay on the only node that is starved." ["O20.resume"],
     DeletionsUntold "C04" "The sequencer does not tell proxies of deleted streams." ["I27"],
+    RegisterUnchecked "N01" "Nodes do not compare the register with their epoch." ["O21" "halted"],
+    JoinedNeverLeads "N02" "A joined candidate does not take over from a failed leader." ["O21"],
+    ReadyBeforeCopy "N03" "A node with an emptied volume is ready before it is a replica." ["O21"],
 }
 
 bugs! {

@@ -153,11 +153,13 @@ impl Leader {
         let is_progressing = matches!(self.phase, Phase::Serving) || self.catch_up_plan().is_some();
         let patience = self.health.scaled(knobs.recovery_patience_ms);
         let is_stuck = !is_progressing && now.since(self.timeouts.recovering_since()) > patience;
-        // The only candidate never sets `is_leading`, but other nodes must still learn that it leads.
-        let leads_alone =
-            !self.cluster.has_rivals() && self.epoch > Epoch::ZERO && self.election.wait.is_none();
-        let leads = self.election.is_leading() || leads_alone;
+        let leads = self.election.is_leading() || self.leads_alone();
         (leads && !is_stuck && self.has_register(now, knobs)).then_some(self.epoch)
+    }
+
+    /// The only candidate never sets `is_leading`, but other nodes must still learn that it leads.
+    pub(super) fn leads_alone(&self) -> bool {
+        !self.cluster.has_rivals() && self.epoch > Epoch::ZERO && self.election.wait.is_none()
     }
 
     /// Whether the register has responded in time, as far as this candidate has used it.

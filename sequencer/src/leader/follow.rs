@@ -56,6 +56,7 @@ impl Leader {
     }
 
     pub(super) fn handle_beat(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch) {
+        self.note_candidate(cx, from.node);
         if epoch < self.known_epoch() || (self.election.is_leading() && epoch == self.epoch) {
             return;
         }
@@ -82,11 +83,19 @@ impl Leader {
             cx.mark(Mark::LeaderHeardByOthers);
             return self.arm_retry(cx);
         }
+        if self.has_joined_bug(cx) {
+            return self.arm_retry(cx);
+        }
         self.election.note_takeover();
         let leader = self.election.heard_from().map(|leader| leader.node);
         let is_gone = |node: &NodeId| *node != cx.me.node && !self.health.is_monitored(*node);
         self.liveness.note_gone(leader.filter(is_gone));
         self.recover(cx, "leader_silent");
+    }
+
+    fn has_joined_bug(&self, cx: &Cx<'_>) -> bool {
+        cx.has_bug(InjectedBug::JoinedNeverLeads)
+            && self.cluster.membership().joined.of_node(cx.me.node).is_some()
     }
 
     /// Takes over as soon as the last linked node has stopped hearing the leader.
@@ -137,9 +146,7 @@ impl Leader {
     /// Asks another live candidate to lead, if this node leads a serving epoch. Called before a graceful
     /// shutdown.
     pub fn hand_over(&mut self, cx: &mut Cx<'_>) {
-        let stays = |node: &NodeId| !self.cluster.membership().is_leaving(*node);
-        let can_lead = |node: &NodeId| stays(node) && self.liveness.is_live(*node);
-        let replacement = self.cluster.rivals(cx.me.node).find(can_lead);
+        let replacement = self.staying_candidates().find(|node| *node != cx.me.node);
         if let Some(replacement) = replacement.filter(|_| matches!(self.phase, Phase::Serving)) {
             cx.send(any_incarnation(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "handed_over");

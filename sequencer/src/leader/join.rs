@@ -8,13 +8,13 @@
 //! ```
 //!
 //! A *card* describes a node: its disk, address and failure domain. A joined node is a standby. It runs roles
-//! whose configured node is unavailable, and may take over a placement slot. It never leads, because the
-//! candidates come from the cluster configuration.
+//! whose configured node is unavailable, and may take over a placement slot. If it has the cluster file, it is
+//! also a leader candidate. The other candidates learn that from its heartbeats, beats and claims.
 
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
 use common::membership::MEMBERS_PAST_MAX;
 use common::message::{Join, Joined, Refused};
-use common::{Code, Cx, Endpoint, Epoch, Refusal};
+use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
 
 use super::members::{Change, Judgement};
 use super::{Leader, Phase};
@@ -44,6 +44,25 @@ impl Leader {
             }
         };
         cx.send(from, epoch, Refused { request, refusal });
+    }
+
+    /// Records that `node` may lead. A leader that has been the only candidate begins to send beats.
+    pub(super) fn note_candidate(&mut self, cx: &mut Cx<'_>, node: NodeId) {
+        let leads_alone = self.leads_alone() && self.epoch >= self.election.heard();
+        self.cluster.add_candidate(node);
+        if leads_alone && self.cluster.has_rivals() && self.election.win(&self.cluster) {
+            self.handle_beat_timer(cx);
+        }
+    }
+
+    /// The live candidates that are not leaving. A joined one may have restarted without the cluster file.
+    pub(super) fn staying_candidates(&self) -> impl Iterator<Item = NodeId> {
+        let membership = self.cluster.membership();
+        self.candidates().iter().copied().filter(move |node| {
+            self.liveness.is_live(*node)
+                && !membership.is_leaving(*node)
+                && (membership.joined.of_node(*node).is_none() || self.health.can_lead(*node))
+        })
     }
 
     fn judge_card(&self, cx: &Cx<'_>, card: &NodeCard) -> Judgement {

@@ -31,6 +31,11 @@ impl Leader {
     /// Takes the failure detector's view; called each `watch_ms` and when the view changes.
     pub fn observe(&mut self, cx: &mut Cx<'_>, connectivity: Connectivity) {
         let had_leader = self.other_leader(cx).is_some();
+        for (node, _) in connectivity.links() {
+            if connectivity.heartbeat(node).is_some_and(|heartbeat| heartbeat.can_lead) {
+                self.note_candidate(cx, node);
+            }
+        }
         self.health = Health::new(connectivity);
         let other_leader = self.other_leader(cx);
         match self.phase {

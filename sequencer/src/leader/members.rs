@@ -17,6 +17,8 @@
 //! - A decision is in the register before it is acknowledged, and before a replacement copies anything. Two
 //!   leaders therefore never name different replacements, and a node copies for only one slot.
 
+use std::collections::BTreeMap;
+
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::{MemberChange, SlotId};
@@ -24,6 +26,7 @@ use common::message::{CatchUp, ChangeMember, EpochPlan, HandOver, MemberChanged,
 use common::{Code, Cx, Endpoint, Epoch, Mark, NodeId, Refusal, Role, Version};
 
 use super::lock::any_incarnation;
+use super::moves::megabytes;
 use super::{Leader, Phase};
 
 /// The most decisions that one recovery writes.
@@ -45,6 +48,15 @@ pub(super) enum Change {
     Unprepare(SlotId),
 }
 
+/// The disk space of a node's log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogSize {
+    /// Its files.
+    pub used_bytes: u64,
+    /// What it can still write.
+    pub free_bytes: u64,
+}
+
 /// The verdict on a request: already in the register, to be written, or refused.
 pub(super) enum Judgement {
     Decided,
@@ -53,6 +65,12 @@ pub(super) enum Judgement {
 }
 
 impl Leader {
+    /// Takes the sizes of the live nodes' logs.
+    #[doc(hidden)]
+    pub fn set_log_sizes(&mut self, sizes: BTreeMap<NodeId, LogSize>) {
+        self.log_sizes = sizes;
+    }
+
     pub(super) fn handle_change_member(
         &mut self,
         cx: &mut Cx<'_>,
@@ -100,7 +118,13 @@ impl Leader {
         if change == MemberChange::Restore {
             return Judgement::New;
         }
-        self.cluster.judge_leaving(&self.liveness, node)
+        if self.staying_candidates().all(|other| other == node) {
+            return Judgement::No(
+                Code::NodeNeeded,
+                format!("{node} is the last live leader candidate"),
+            );
+        }
+        self.cluster.judge_leaving(node)
     }
 
     /// The refusal for a request if this node is not the leader, or its epoch is not serving.
@@ -129,9 +153,7 @@ impl Leader {
             return self.recover(cx, "healing");
         }
         let membership = self.cluster.membership();
-        let can_lead =
-            |node: &NodeId| self.liveness.is_live(*node) && !membership.is_leaving(*node);
-        let replacement = self.cluster.topology().candidates.iter().copied().find(can_lead);
+        let replacement = self.staying_candidates().next();
         if let Some(replacement) = replacement.filter(|_| membership.is_leaving(cx.me.node)) {
             cx.send(any_incarnation(replacement, Role::Leader), self.epoch, HandOver {});
             self.follow(cx, "leader_leaves");
@@ -141,6 +163,8 @@ impl Leader {
     pub(super) fn is_lost_replacement(&self, cx: &Cx<'_>, replacement: NodeId) -> bool {
         self.cluster.membership().is_leaving(replacement)
             || self.liveness.is_overdue(cx, &self.timeouts, replacement)
+            || (!self.liveness.is_live(replacement)
+                && self.cluster.successor(replacement).is_some())
     }
 
     fn name_replacements(&mut self, cx: &mut Cx<'_>) {
@@ -162,13 +186,36 @@ impl Leader {
         }
     }
 
-    /// Chooses a replacement for `of`: a live node that has no slot, and was never a replacement or replaced.
-    /// Prefers a failure domain without log servers, and then the domain of `of`.
+    /// Chooses a replacement for `of`. Prefers a node at its address, then a failure domain without log
+    /// servers, and then the domain of `of`.
     pub(super) fn spare(&self, of: NodeId) -> Option<NodeId> {
+        let placed = self.cluster.state().placed();
+        let mut free = self.standbys();
+        free.retain(|node| self.missing_room(*node, of) == 0);
+        let domain = |node: NodeId| self.cluster.domain(node);
+        let is_apart = |node: &&NodeId| {
+            domain(**node).is_some() && !placed.iter().any(|other| domain(*other) == domain(**node))
+        };
+        let is_alike = |node: &&NodeId| domain(**node).is_some() && domain(**node) == domain(of);
+        let (apart, alike) = (free.iter().find(is_apart), free.iter().find(is_alike));
+        let successor = self.cluster.successor(of).filter(|node| free.contains(node));
+        successor.or(apart.or(alike).or(free.first()).copied())
+    }
+
+    /// The bytes that `standby` lacks for the log of `of`. Zero if a size is unknown, as that of a lost log.
+    fn missing_room(&self, standby: NodeId, of: NodeId) -> u64 {
+        let sizes = self.log_sizes.get(&of).zip(self.log_sizes.get(&standby));
+        sizes.map_or(0, |(old, new)| {
+            old.used_bytes.saturating_sub(new.used_bytes).saturating_sub(new.free_bytes)
+        })
+    }
+
+    /// The live nodes that have no slot, and were never a replacement or replaced.
+    fn standbys(&self) -> Vec<NodeId> {
         let membership = self.cluster.membership();
         let placed = self.cluster.state().placed();
         if membership.is_full() {
-            return None;
+            return Vec::new();
         }
         let is_named = |node: NodeId| {
             self.changes.iter().any(
@@ -182,14 +229,7 @@ impl Leader {
                 || self.cluster.is_being_added(*node);
             is_alive && !has_sat && !membership.is_leaving(*node) && !is_named(*node)
         };
-        let free: Vec<NodeId> = self.cluster.nodes().into_iter().filter(is_free).collect();
-        let domain = |node: NodeId| self.cluster.domain(node);
-        let is_apart = |node: &&NodeId| {
-            domain(**node).is_some() && !placed.iter().any(|other| domain(*other) == domain(**node))
-        };
-        let is_alike = |node: &&NodeId| domain(**node).is_some() && domain(**node) == domain(of);
-        let (apart, alike) = (free.iter().find(is_apart), free.iter().find(is_alike));
-        apart.or(alike).or(free.first()).copied()
+        self.cluster.nodes().into_iter().filter(is_free).collect()
     }
 
     pub(super) fn ask_replacements_to_catch_up(&self, cx: &mut Cx<'_>) {
@@ -235,6 +275,14 @@ impl Leader {
         let membership = self.cluster.membership();
         let waits = |of: NodeId| match membership.seats.replacement(of) {
             None => {
+                let missing =
+                    self.standbys().into_iter().map(|node| (self.missing_room(node, of), node));
+                if let Some((bytes @ 1.., node)) = missing.min() {
+                    return format!(
+                        "{node} needs {} more of disk space to replace {of}",
+                        megabytes(bytes)
+                    );
+                }
                 let obstacle =
                     self.healing.obstacle().filter(|_| self.liveness.overdue().contains(&of));
                 let obstacle = obstacle.map(|obstacle| format!("; without one, {obstacle}"));

@@ -27,6 +27,7 @@
 //! | MoveReport | log server | MovePoll | all log servers, during or before a change of placement |
 //! | Join | a new node | Joined, Members | the new node once the register holds it; every node |
 //! | ChangeMember, Configure | operator | MemberChanged | the operator, once the register holds it |
+//! | Confirmed | log server | Confirm | the log servers, before a repair of the register (I33) |
 //! | Stalled | proxy | | a role of the epoch is alive but makes no progress |
 //! | Degraded | proxy | | a log server stays slow or full |
 //! | Serving | node | Serve | every live node, only after the register holds the generation (I10) |
@@ -39,6 +40,7 @@
 //! |---|---|
 //! | `Cluster` | the cluster file, and the register's value |
 //! | `RegisterClient` | the register's revision, and the request in flight |
+//! | `RegisterRepair` | whether the register has lost the serving generation |
 //! | `Health`, `Liveness` | the nodes, by their heartbeats and by the leader's polls |
 //! | `Election` | who leads |
 //! | `Timeouts` | how long a phase waits |
@@ -75,6 +77,7 @@ mod recovery_version;
 mod recruit;
 mod register;
 mod register_client;
+mod register_repair;
 mod replicas;
 mod settings;
 mod timeouts;
@@ -99,11 +102,14 @@ use history::History;
 use liveness::Liveness;
 use members::Change;
 use register_client::RegisterClient;
+use register_repair::RegisterRepair;
 use replicas::Replicas;
 use settings::Warnings;
 use timeouts::Timeouts;
 
 pub use history::Recovery;
+#[doc(hidden)]
+pub use members::LogSize;
 pub use moves::MoveProgress;
 pub use settings::ChangeStatus;
 
@@ -253,6 +259,9 @@ pub struct Leader {
     /// The epoch that this leader has claimed; ZERO before the first claim.
     epoch: Epoch,
     register: RegisterClient,
+    repair: RegisterRepair,
+    /// By node, as far as the shell has reported it.
+    log_sizes: BTreeMap<NodeId, LogSize>,
     replicas: Replicas,
     liveness: Liveness,
     plan: Option<EpochPlan>,
@@ -306,6 +315,8 @@ impl Leader {
             timeouts: Timeouts::default(),
             epoch: Epoch::ZERO,
             register: RegisterClient::default(),
+            repair: RegisterRepair::default(),
+            log_sizes: BTreeMap::new(),
             replicas: Replicas::default(),
             liveness: Liveness::default(),
             plan: None,
@@ -333,6 +344,9 @@ impl Leader {
     /// Handles one event.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         match event {
+            Event::Register(answer) if answer.id == self.repair.request() => {
+                self.handle_repair_response(cx, answer)
+            }
             Event::Register(answer) => self.handle_register(cx, answer),
             Event::Timer(RETRY) => self.handle_retry(cx),
             Event::Timer(BEAT) => self.handle_beat_timer(cx),
@@ -369,6 +383,7 @@ impl Leader {
             Message::LogDamaged(damage) => self.handle_log_damaged(cx, from, damage),
             Message::Recruited(recruited) => self.handle_recruited(cx, from, recruited.role),
             Message::CommitReply(reply) => self.handle_proof(cx, reply),
+            Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),
             Message::CaughtUp(caught_up) => self.handle_caught_up(cx, from, caught_up),
             Message::MoveReport(report) => self.handle_move_report(from, *report),
             Message::Stalled(_) => self.handle_stalled(cx, from),
@@ -421,6 +436,7 @@ impl Leader {
 
     fn enter(&mut self, cx: &mut Cx<'_>, phase: Phase) {
         self.phase = phase;
+        self.repair.cancel();
         self.timeouts.begin_phase(cx.now);
         cx.note(Note::Phase { epoch: self.epoch, name: self.phase.name() });
         let serves = matches!(self.phase, Phase::Serving);

@@ -109,7 +109,7 @@ impl Moves {
     /// Describes a log server that has reported too little room for the polled target.
     pub(super) fn room_obstacle(&self, cluster: &Cluster) -> Option<String> {
         let mut missing =
-            cluster.old_log_servers().into_iter().map(|of| (of, self.missing_room(cluster, of)));
+            self.reports.keys().map(|node| (*node, self.missing_room(cluster, *node)));
         let (node, bytes) = missing.find(|(_, bytes)| *bytes > 0)?;
         Some(format!("{node} needs {} more of disk space for its new streams", megabytes(bytes)))
     }
@@ -155,7 +155,7 @@ impl core::fmt::Display for MoveProgress {
     }
 }
 
-fn megabytes(bytes: u64) -> String {
+pub(super) fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1_000_000))
 }
 

@@ -156,7 +156,8 @@ impl Leader {
         };
         let is_blocked =
             matches!(self.phase, Phase::Serving) && !self.cluster.receivers().is_empty();
-        let wait = self.moves.obstacle(&self.cluster).filter(|_| is_blocked).unwrap_or(wait);
+        let obstacle = self.moves.obstacle(&self.cluster).filter(|_| is_blocked);
+        let wait = obstacle.or_else(|| self.moves.room_obstacle(&self.cluster)).unwrap_or(wait);
         self.moves.progress(&self.cluster).map(|left| format!("{wait}: {left}")).unwrap_or(wait)
     }
 }

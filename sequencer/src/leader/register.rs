@@ -28,6 +28,7 @@ impl Leader {
     }
 
     pub(super) fn handle_register(&mut self, cx: &mut Cx<'_>, answer: RegisterAnswer) {
+        self.repair.has_read |= matches!(answer.outcome, RegisterOutcome::Value(..));
         if !self.register.accept(&self.phase, &answer, cx.now.since(self.timeouts.since())) {
             return;
         }
@@ -77,6 +78,9 @@ impl Leader {
                 return cx.halt("corrupt_register", format!("{what}; {REMEDY}"));
             }
         };
+        if state.membership.joined.of_node(state.leader).is_some() {
+            self.note_candidate(cx, state.leader);
+        }
         self.adopt(revision, state);
         let found = self.cluster.last_generation();
         let known = self.register.published_before_read();

@@ -92,6 +92,11 @@ impl RegisterClient {
         patience
     }
 
+    /// A probe has succeeded, so an abandoned request no longer counts.
+    pub(super) const fn note_reached(&mut self) {
+        self.asked_at = None;
+    }
+
     pub(super) const fn abandon_request(&mut self) {
         self.request += 1;
     }

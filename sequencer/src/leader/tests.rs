@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use common::connectivity::{Connectivity, SILENT_TICKS_MAX};
-use common::message::{ClusterView, CommitOutcome, CommitReply, Recruited, Refused, Serving};
+use common::message::{
+    ClusterView, CommitOutcome, CommitReply, Confirmed, Recruited, Refused, Serving,
+};
 use common::register::{RegisterAnswer, RegisterOp, RegisterOutcome, Revision};
 use common::{
     FENCE_JUMP_VERSIONS, Incarnation, Knobs, Output, Peer, Position, Prng, Refusal, Role, Version,
@@ -16,6 +18,7 @@ use super::*;
 mod absent;
 mod join;
 mod members;
+mod register_repair;
 
 const NODE: NodeId = NodeId(7);
 
@@ -82,6 +85,13 @@ impl World {
     }
 
     fn step(&mut self, event: Option<Event>) -> Vec<Output> {
+        self.drive(|leader, cx| match event {
+            None => leader.start(cx),
+            Some(event) => leader.step(cx, event),
+        })
+    }
+
+    fn drive(&mut self, act: impl FnOnce(&mut Leader, &mut Cx<'_>)) -> Vec<Output> {
         let me = self.peer().endpoint(Role::Leader);
         let (mut out, knobs) = (vec![], self.knobs.clone());
         let mut cx = Cx {
@@ -92,10 +102,7 @@ impl World {
             me,
             out: &mut out,
         };
-        match event {
-            None => self.leader.start(&mut cx),
-            Some(event) => self.leader.step(&mut cx, event),
-        }
+        act(&mut self.leader, &mut cx);
         out
     }
 
@@ -165,6 +172,9 @@ impl World {
 
     fn reply(&mut self, message: &Message) -> Option<Message> {
         Some(match message {
+            Message::Confirm(confirm) => {
+                Confirmed { number: confirm.number, durable: self.durable }.into()
+            }
             Message::FindCluster(find) => ClusterView {
                 request: find.request,
                 epoch: Epoch::ZERO,

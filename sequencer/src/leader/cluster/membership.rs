@@ -94,9 +94,8 @@ impl Cluster {
     }
 
     /// Whether the cluster can do without a node.
-    pub(in crate::leader) fn judge_leaving(&self, liveness: &Liveness, node: NodeId) -> Judgement {
+    pub(in crate::leader) fn judge_leaving(&self, node: NodeId) -> Judgement {
         let membership = &self.state.membership;
-        let stays = |other: &NodeId| *other != node && !membership.is_leaving(*other);
         let replication = self.state.generations.last().map_or(1, |last| last.replication);
         if membership.is_full() {
             return Judgement::No(
@@ -105,11 +104,6 @@ impl Cluster {
                     "the limit of {MEMBERS_PAST_MAX} drained, removed or replaced nodes is reached"
                 ),
             );
-        }
-        let can_lead = |other: &NodeId| stays(other) && liveness.is_live(*other);
-        if !self.topology.candidates.iter().any(can_lead) {
-            let detail = format!("{node} is the last live leader candidate");
-            return Judgement::No(Code::NodeNeeded, detail);
         }
         if replication < 2 && self.state.placed().contains(&node) {
             let detail = format!(
@@ -137,15 +131,20 @@ impl Cluster {
             .find(|of| self.state.membership.seats.replacement(*of) == Some(node))
     }
 
-    /// The log servers that are to be replaced: they are leaving, were silent for too long, or already have a
-    /// replacement.
+    /// The log servers that are to be replaced: they are leaving, were silent for too long, have lost their
+    /// address to a new node, or already have a replacement.
     pub(in crate::leader) fn slots_to_reassign(&self, liveness: &Liveness) -> Vec<NodeId> {
         let replication = self.state.generations.last().map_or(1, |last| last.replication);
         let membership = &self.state.membership;
+        let is_lost = |node: &NodeId| {
+            liveness.overdue().contains(node)
+                || (!liveness.is_live(*node)
+                    && self.successor(*node).is_some_and(|new| liveness.is_responsive(new)))
+        };
         let passes = |node: &NodeId| {
             membership.is_leaving(*node)
                 || membership.seats.replacement(*node).is_some()
-                || (liveness.overdue().contains(node) && !self.is_being_removed(*node))
+                || (is_lost(node) && !self.is_being_removed(*node))
         };
         // With replication 1, there is no other replica to copy from.
         self.state.placed().into_iter().filter(|node| replication > 1 && passes(node)).collect()

@@ -80,6 +80,20 @@ impl Cluster {
         self.nodes().last().map_or(0, |node| node.0)
     }
 
+    pub(super) fn add_candidate(&mut self, node: NodeId) {
+        if !self.topology.candidates.contains(&node) {
+            self.topology.candidates.push(node);
+        }
+    }
+
+    /// The latest node that has joined at the address of `node`, as after the loss of a volume.
+    pub(super) fn successor(&self, node: NodeId) -> Option<NodeId> {
+        let joined = &self.state.membership.joined;
+        let address = &joined.of_node(node)?.card.address;
+        let last = joined.nodes().iter().rfind(|other| other.card.address == *address)?;
+        (last.node != node).then_some(last.node)
+    }
+
     /// Whether another node could lead.
     pub(super) const fn has_rivals(&self) -> bool {
         self.topology.candidates.len() > 1
@@ -91,7 +105,7 @@ impl Cluster {
 
     /// The epoch of the register's last generation; zero without one.
     pub(super) fn last_generation(&self) -> Epoch {
-        self.state.generations.last().map_or(Epoch::ZERO, |last| last.epoch)
+        last_generation(&self.state)
     }
 
     /// The log servers that the last generation was written to.
@@ -181,6 +195,10 @@ impl Cluster {
         nodes.retain(|node| !is_usable(*node) && !seats.replacement(*node).is_some_and(&is_usable));
         nodes
     }
+}
+
+pub(super) fn last_generation(state: &RegisterState) -> Epoch {
+    state.generations.last().map_or(Epoch::ZERO, |last| last.epoch)
 }
 
 /// Whether a recovery can do without the log servers that have not responded.

@@ -86,6 +86,26 @@ impl World {
 }
 
 #[test]
+fn a_standby_without_room_is_not_named() {
+    let mut world = without_the_rival(2);
+    world.serve_with_spare();
+    world.decide(RIVAL, MemberChange::Remove);
+    for (free_bytes, count) in [(6_000_000, 0), (9_000_000, 1)] {
+        let old = LogSize { used_bytes: 9_000_000, free_bytes: 0 };
+        world
+            .leader
+            .set_log_sizes([(RIVAL, old), (SPARE, LogSize { used_bytes: 0, free_bytes })].into());
+        world.serve_with_spare();
+        world.run(Some(Event::Timer(RETRY)));
+        assert_eq!(world.state().membership.seats.sittings().len(), count);
+        assert_eq!(
+            world.leader.status().seats_waiting[0].contains("n12 needs 3 MB more"),
+            count == 0
+        );
+    }
+}
+
+#[test]
 fn the_replacement_of_a_removed_log_server_copies_and_then_sits_in_its_slot() {
     let mut world = without_the_rival(2);
     world.serve_with_spare();
