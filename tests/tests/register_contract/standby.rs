@@ -120,3 +120,19 @@ fn retries_leak_no_backends_while_the_standby_is_down() {
         assert_eq!(read(&mut rival).await, (2, "late".into()));
     });
 }
+
+#[test]
+fn a_probe_fails_while_the_standby_is_down() {
+    run(async {
+        let (primary, mut standby, admin) = with_standby_down().await;
+        let mut register = open(&primary, "sync", PATIENT_MS);
+        let outcome = register.probe().await;
+        assert!(
+            matches!(&outcome, RegisterOutcome::Unavailable(why) if why.contains("standby")),
+            "{outcome:?}"
+        );
+        standby.start_again();
+        wait_for_rows(&admin, "FROM pg_stat_replication", 1).await;
+        assert!(matches!(register.probe().await, RegisterOutcome::Value(..)));
+    });
+}

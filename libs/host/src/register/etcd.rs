@@ -54,6 +54,8 @@ pub struct EtcdRegister {
     key: String,
     timeout: Duration,
     client: Option<Client>,
+    /// What the caller last read or wrote. After a restore, the same version can have another value.
+    seen: Option<(Revision, Bytes)>,
 }
 
 struct Endpoint {
@@ -101,6 +103,7 @@ impl EtcdRegister {
             key,
             timeout: url.timeout()?,
             client: None,
+            seen: None,
         })
     }
 
@@ -111,10 +114,27 @@ impl EtcdRegister {
             Ok(seen) => seen,
             Err(failure) => return RegisterOutcome::Unavailable(failure),
         };
-        match op {
-            RegisterOp::Read => RegisterOutcome::Value(revision, bytes),
-            RegisterOp::Cas { expect, .. } if expect != revision => RegisterOutcome::Lost,
-            RegisterOp::Cas { expect, value } => self.write(deadline, expect, value).await,
+        let RegisterOp::Cas { expect, value } = op else {
+            self.seen = Some((revision, bytes.clone()));
+            return RegisterOutcome::Value(revision, bytes);
+        };
+        if expect != revision
+            || self.seen.as_ref().is_some_and(|(at, seen)| *at == expect && *seen != bytes)
+        {
+            return RegisterOutcome::Lost;
+        }
+        let outcome = self.write(deadline, expect, value.clone()).await;
+        if let RegisterOutcome::Written(revision) = outcome {
+            self.seen = Some((revision, value));
+        }
+        outcome
+    }
+
+    /// A read that does not change what the next compare-and-set expects.
+    pub(super) async fn probe(&mut self) -> RegisterOutcome {
+        match self.look(Instant::now() + self.timeout).await {
+            Ok((revision, bytes)) => RegisterOutcome::Value(revision, bytes),
+            Err(failure) => RegisterOutcome::Unavailable(failure),
         }
     }
 

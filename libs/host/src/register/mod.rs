@@ -149,6 +149,8 @@ impl Register {
     pub async fn probe(&mut self) -> RegisterOutcome {
         match self {
             Self::Postgres(register) => register.probe().await,
+            #[cfg(feature = "etcd")]
+            Self::Etcd(register) => register.probe().await,
             _ => self.apply(RegisterOp::Read).await,
         }
     }

@@ -62,6 +62,8 @@ const SETTINGS: &str = "SELECT set_config('statement_timeout', '0', false), \
      set_config('synchronous_commit', CASE current_setting('synchronous_commit') \
      WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, false)";
 const READ: &str = "SELECT revision, value FROM millrace_register WHERE name = $1";
+const LACKS_STANDBY: &str = "SELECT 1 WHERE current_setting('synchronous_standby_names') <> '' \
+     AND NOT EXISTS (SELECT 1 FROM pg_stat_replication)";
 const FIRST_WRITE: &str = "INSERT INTO millrace_register (name, revision, value) \
      VALUES ($1, $2, $3) ON CONFLICT (name) DO NOTHING RETURNING revision";
 const WRITE: &str = "UPDATE millrace_register SET revision = $2, value = $3 \
@@ -158,9 +160,21 @@ impl PostgresRegister {
         outcome
     }
 
-    /// A read that does not change what the next compare-and-set expects.
+    /// A read that does not change what the next compare-and-set expects. It fails while a write would wait
+    /// for a standby.
     pub(super) async fn probe(&mut self) -> RegisterOutcome {
-        self.read(Instant::now() + self.timeout).await
+        let deadline = Instant::now() + self.timeout;
+        let outcome = self.read(deadline).await;
+        if let Some(link) = &self.link
+            && let Ok(Ok(rows)) =
+                timeout_at(deadline, link.client.query_typed(LACKS_STANDBY, &[])).await
+            && !rows.is_empty()
+        {
+            return RegisterOutcome::Unavailable(
+                "writes need a synchronous standby, and none is connected".to_owned(),
+            );
+        }
+        outcome
     }
 
     async fn read(&mut self, deadline: Instant) -> RegisterOutcome {
