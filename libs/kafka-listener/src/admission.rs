@@ -16,6 +16,12 @@ pub trait Admission: Send + Sync {
         certificates: &[CertificateDer<'static>],
         user: Option<&str>,
     ) -> Option<Box<dyn Admitted>>;
+
+    /// Whether a client with a verified certificate may skip SASL.
+    #[doc(hidden)]
+    fn takes_certificate_alone(&self) -> bool {
+        false
+    }
 }
 
 /// One connection. It is dropped when that ends.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::tcp::SharedTcp;
-use crate::{Admitted, Credentials, Server, frames, refuse, sasl};
+use crate::{Admitted, Credentials, Server, frames, optional_sasl, refuse, sasl};
 
 /// For TLS and SASL together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,15 +59,18 @@ pub(crate) async fn serve(server: &Server, socket: TcpStream, peer: SocketAddr) 
     let credentials = server.credentials.borrow().clone();
     let mut software = kafka::Software::default();
     let tcp = SharedTcp::new(socket);
-    let (socket, certificates, user) =
-        timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&credentials, tcp.clone(), &mut software)))
-            .await??;
+    let (socket, certificates, user) = timeout(
+        HANDSHAKE_TIMEOUT,
+        Box::pin(handshake(server, &credentials, tcp.clone(), &mut software)),
+    )
+    .await??;
     let user = user.as_deref();
     let admitted = server.admission.as_ref().map(|admission| {
         admission.admit(peer, &certificates, user).ok_or(io::ErrorKind::ConnectionRefused)
     });
     let admitted = admitted.transpose()?;
-    let mut connection = kafka::Connection::new(server.gateway.clone(), peer.ip().to_string());
+    let mut connection =
+        kafka::Connection::new(server.gateway.clone(), peer.ip().to_canonical().to_string());
     connection.set_software(software);
     if let Some(policy) = &server.policy {
         connection.restrict(policy.authorizer(peer, &certificates, user));
@@ -109,6 +112,7 @@ async fn serve_requests(
 }
 
 async fn handshake(
+    server: &Server,
     credentials: &Credentials,
     socket: SharedTcp,
     software: &mut kafka::Software,
@@ -123,7 +127,15 @@ async fn handshake(
         None => Box::new(socket),
     };
     if let Some(users) = &credentials.users {
-        user = Some(sasl::authenticate(&mut socket, users, software).await?);
+        let mut logs_in = true;
+        if !certificates.is_empty()
+            && server.admission.as_ref().is_some_and(|node| node.takes_certificate_alone())
+        {
+            (socket, logs_in) = optional_sasl::detect(server, socket, software).await?;
+        }
+        if logs_in {
+            user = Some(sasl::authenticate(&mut socket, users, software).await?);
+        }
     }
     Ok((socket, certificates, user))
 }
@@ -181,7 +193,7 @@ async fn wait_out_throttle(pause: impl Fn() -> Duration) {
     }
 }
 
-fn api_key(request: &[u8]) -> Option<ApiKey> {
+pub(crate) fn api_key(request: &[u8]) -> Option<ApiKey> {
     i16::from_be_bytes(*request.first_chunk()?).try_into().ok()
 }
 

@@ -4,6 +4,7 @@
 mod admission;
 mod connection;
 mod frames;
+mod optional_sasl;
 mod runtime;
 mod sasl;
 mod tcp;

@@ -12,6 +12,7 @@ use kafka::protocol::messages::{
 };
 use kafka::wire::Request;
 use kafka::{Software, message};
+use tokio::io::AsyncRead;
 
 use crate::connection::Socket;
 use crate::runtime::random_bytes;
@@ -186,7 +187,7 @@ fn expect(request: &Request, key: ApiKey) -> io::Result<()> {
     }
 }
 
-async fn read(socket: &mut impl Socket) -> io::Result<Bytes> {
+pub(crate) async fn read(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let bytes = frames::read_length(socket, FRAME_BYTES_MAX).await?;
     frames::read_body(socket, bytes).await
 }

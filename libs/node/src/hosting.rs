@@ -81,7 +81,7 @@ impl Node {
     }
 
     /// Takes the leader's list of joined nodes, if it is newer.
-    fn handle_members(&mut self, s: &mut Context<'_>, joined: JoinedNodes) {
+    pub(crate) fn handle_members(&mut self, s: &mut Context<'_>, joined: JoinedNodes) {
         if joined.changes <= self.joined.changes {
             return;
         }
@@ -95,7 +95,7 @@ impl Node {
 
     /// The addresses of all known nodes. A joined node's entry in the register is newer than the addresses
     /// that this node was started with, so it takes precedence.
-    fn known_addresses(&self) -> Vec<NodeAddress> {
+    pub(crate) fn known_addresses(&self) -> Vec<NodeAddress> {
         let joined = self.joined.nodes();
         let has_joined = |node| joined.iter().any(|joined| joined.node == node);
         let address = |JoinedNode { node, card }: &JoinedNode| NodeAddress {

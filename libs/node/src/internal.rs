@@ -2,6 +2,7 @@
 //! any release.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use common::archive::{Request, Response};
 use common::disk::{DiskCompletion, DiskRequest};
@@ -10,11 +11,14 @@ use common::joined::JoinedNodes;
 use common::register::{RegisterAnswer, RegisterRequest};
 use common::wire::Envelope;
 use common::{
-    Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, Note, Peer, Prng, Time, WallTime,
+    Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, NodeId, Note, Peer, Prng, Time,
+    WallTime,
 };
 
 pub use proxy::internal::SpaceReport;
+pub use sequencer::leader::LogSize;
 
+pub use crate::overview::{Overview, POLICY_DIFFERS};
 pub use crate::report::status;
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
 
@@ -63,9 +67,8 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
             node.disk_latency.complete(s.now, completion.id);
             node.with_log_server(s, |log_server, cx| log_server.step(cx, Event::Disk(completion)));
         }
-        Input::Register(answer) => {
-            node.with_leader(s, |leader, cx| leader.step(cx, Event::Register(answer)))
-        }
+        Input::Register(answer) => node.handle_register(s, answer),
+        Input::RegisterProbe(value) => node.handle_register_probe(s, &value),
         Input::Archive(id, response) => node.with_log_server(s, |log_server, cx| {
             log_server.handle_archive_response(cx, id, response)
         }),
@@ -87,6 +90,9 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
         }
         // The remaining inputs step no role.
         Input::Space(report) => return node.report_space(s.now, &report),
+        Input::LogSizes(sizes) => {
+            return node.with_leader(s, |leader, _| leader.set_log_sizes(sizes));
+        }
         Input::CpuTime(cpu_time) => return node.stalls.cpu_time = cpu_time,
         Input::IdScope(client, scope) => {
             node.id_scopes.insert(client, scope);
@@ -118,6 +124,8 @@ pub enum Input {
     Timer(TimerKey),
     Disk(DiskCompletion),
     Register(RegisterAnswer),
+    /// The value from a periodic read, which began after the previous one was passed in.
+    RegisterProbe(Vec<u8>),
     Archive(ArchiveRequestId, Response),
     /// A job that has run.
     ProxyJob(Box<ProxyJob>),
@@ -133,6 +141,8 @@ pub enum Input {
     MeasureSpace,
     /// For proxies that are not running in a job, about once a second.
     Space(SpaceReport),
+    /// Of the live nodes, about once a second.
+    LogSizes(BTreeMap<NodeId, LogSize>),
     /// The CPU time of the process. It precedes each timer of the node itself.
     CpuTime(Duration),
     /// The scope of a client's idempotency ids, until it disconnects.

@@ -25,8 +25,10 @@ mod health;
 mod hosting;
 #[doc(hidden)]
 pub mod internal;
+mod overview;
 mod proxy_jobs;
 mod readiness;
+mod register;
 mod released;
 mod report;
 mod routing;

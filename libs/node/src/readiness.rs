@@ -2,15 +2,15 @@
 //!
 //! A node keeps its last epoch until it learns of the next, so having an epoch proves nothing. The evidence
 //! used here is the known committed version. It advances only when the whole pipeline works, and idle proxies
-//! advance it with empty batches. The register and the leader's phase play no part.
+//! advance it with empty batches. An outage of the register and the leader's phase play no part.
 //!
 //! A log server of the epoch reads that version locally. Every other node polls a log server's status.
 
 use core::time::Duration;
 
-use common::message::{Status, StatusReply};
+use common::message::{EpochPlan, Status, StatusReply};
 use common::wire::Envelope;
-use common::{Epoch, Knobs, RequestId, Role, Time, Version};
+use common::{Epoch, InjectedBug, Knobs, NodeId, RequestId, Role, Time, Version};
 
 use crate::Node;
 
@@ -29,6 +29,10 @@ pub enum NotReady {
     NoCommits,
     /// The epoch commits without this node's log server.
     LogServerAbsent,
+    /// It is a leader candidate, and has not reached the register since its start.
+    RegisterUnread,
+    /// The register lacks the serving generation, and this node leads or has never seen a generation in it.
+    RegisterBehind,
 }
 
 impl NotReady {
@@ -40,6 +44,8 @@ impl NotReady {
             Self::NoEpoch => "no_epoch",
             Self::NoCommits => "no_commits",
             Self::LogServerAbsent => "log_server_absent",
+            Self::RegisterUnread => "register_unread",
+            Self::RegisterBehind => "register_behind",
         }
     }
 }
@@ -89,8 +95,8 @@ impl Readiness {
         }
     }
 
-    /// Like [`Readiness::verdict`], but a node with a placement slot is ready only while its log server is
-    /// present in the epoch. A rolling restart that waits for this never takes a second replica away.
+    /// Like [`Readiness::verdict`], but a node is ready only once it can do its duties, or those of the
+    /// absent log server that it replaces. A rolling restart that waits for this takes no second replica away.
     ///
     /// # Errors
     /// Why it is not ready.
@@ -103,10 +109,37 @@ impl Readiness {
         self.verdict(node, now, knobs)?;
         let plan = &node.hosted.as_ref().ok_or(NotReady::NoEpoch)?.plan;
         let is_present = plan.log_servers.iter().any(|server| server.peer() == node.peer);
-        if !is_present && plan.placed().contains(&node.peer.node) {
+        let replaces =
+            || replaces_absent(node, plan) && !knobs.plants.is_active(InjectedBug::ReadyBeforeCopy);
+        if !is_present && (plan.placed().contains(&node.peer.node) || replaces()) {
             return Err(NotReady::LogServerAbsent);
         }
+        let Some(leader) = &node.leader else { return Ok(()) };
+        if !leader.has_read_register() {
+            return Err(NotReady::RegisterUnread);
+        }
+        // One node suffices to hold up evictions, and load balancers keep the others.
+        let is_concerned =
+            plan.leader.node == node.peer.node || leader.register_state().generations.is_empty();
+        if leader.is_register_behind() && is_concerned {
+            return Err(NotReady::RegisterBehind);
+        }
         Ok(())
+    }
+
+    /// The node's part of the status, with both verdicts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn status(&self, node: &Node, now: Time, knobs: &Knobs) -> status::Status {
+        let serving = self.verdict(node, now, knobs);
+        let ready = self.verdict_as_replica(node, now, knobs);
+        status::Status {
+            serving: serving.is_ok(),
+            not_serving_reason: serving.err().map(|reason| reason.name().to_owned()),
+            ready: ready.is_ok(),
+            not_ready_reason: ready.err().map(|reason| reason.name().to_owned()),
+            ..crate::report::status(node, now)
+        }
     }
 
     /// Whether the node's epoch commits.
@@ -131,4 +164,14 @@ impl Readiness {
             (self.progress, self.progress_at) = ((epoch, committed), now);
         }
     }
+}
+
+/// Whether a standby has the address of a log server, or copies streams while one is absent.
+fn replaces_absent(node: &Node, plan: &EpochPlan) -> bool {
+    let known = node.known_addresses();
+    let address =
+        |id: NodeId| known.iter().find(|known| known.node == id).map(|known| &known.address);
+    let own = address(node.peer.node);
+    (own.is_some() && plan.placed().into_iter().any(|server| address(server) == own))
+        || (!plan.absent.is_empty() && node.log_server.is_catching_up())
 }

@@ -116,6 +116,7 @@ impl Node {
             epoch: status.epoch.0,
             cause: status.cause.to_owned(),
             generations: status.generations,
+            register_behind: leader.is_register_behind(),
             members: members(&status),
             warnings: leader.warnings().to_vec(),
             slow_log_servers: leader.slow_log_servers().map(|node| node.to_string()).collect(),

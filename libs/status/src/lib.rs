@@ -14,6 +14,8 @@ mod shell;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -59,6 +61,10 @@ objects! {
         api: Option<Api>,
         certificates: Vec<Certificate> [summary],
         reload: Reload [summary],
+        /// Values, and checksums of files, that must be equal on all nodes.
+        settings: BTreeMap<String, String> [summary],
+        /// The wall clock when the status was sent. `None` from 0.3.0.
+        clock_ms: Option<u64> [summary],
         /// `Some(None)` without a policy, and `None` from a release that does not say.
         #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
         permissions: Option<Option<Permissions>> [summary],

@@ -28,6 +28,7 @@ objects! {
         epoch: u64 [summary],
         cause: String,
         generations: usize,
+        register_behind: bool [summary],
         members: Members [summary],
         warnings: Vec<String> [summary],
         slow_log_servers: Vec<String> [summary],

@@ -62,6 +62,8 @@ objects! {
         incarnation: Option<u64>,
         protocol: Option<u16>,
         breaks: u64,
+        superseded: bool,
+        clock_offset_ms: Option<i64>,
         stop_reason: Option<String>,
         last_error: Option<LastError>,
     }

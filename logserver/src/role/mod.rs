@@ -252,6 +252,13 @@ impl LogServer {
         self.log.is_open().then(|| (self.log.store().file_bytes(), writable))
     }
 
+    /// Whether it copies streams from other log servers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_catching_up(&self) -> bool {
+        self.copying.follower().is_some()
+    }
+
     /// Starts to read the free space. A full log keeps trying to create a file instead.
     #[doc(hidden)]
     pub fn measure_space(&mut self, cx: &mut Cx<'_>) {

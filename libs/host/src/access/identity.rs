@@ -172,7 +172,7 @@ fn share_a_root(one: &Path, other: &Path) -> bool {
     one.roots.iter().any(|root| other.roots.contains(root))
 }
 
-fn common_name(certificate: &Certificate) -> Option<String> {
+pub(super) fn common_name(certificate: &Certificate) -> Option<String> {
     let attributes = certificate.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
     let mut names = attributes.filter(|attribute| attribute.oid == COMMON_NAME);
     let name = names.next().filter(|_| names.next().is_none())?;

@@ -21,6 +21,8 @@ pub(crate) struct KafkaAdmission {
     pub(crate) access: Option<Access>,
     pub(crate) revocation: Revocation,
     pub(crate) pulls_waiting_max: u64,
+    /// There are SASL users, and a password or a certificate suffices.
+    pub(crate) takes_either: bool,
 }
 
 /// The listener's side of a connection. It has an account only with a policy.
@@ -85,6 +87,10 @@ impl Admission for KafkaAdmission {
         let _slot = account.as_ref().map(Account::connect).transpose().ok()?;
         let (node, certificates) = (self.clone(), certificates.to_vec());
         Some(Box::new(Client { node, remote, certificates, account, _slot }))
+    }
+
+    fn takes_certificate_alone(&self) -> bool {
+        self.takes_either
     }
 }
 
@@ -179,6 +185,10 @@ impl Authorizer for Connection {
         let write = (produced_bytes > 0).then(|| self.account.pause(Write));
         let read = (fetched_bytes > 0).then(|| self.account.charge(Read, fetched_bytes as u64));
         write.max(read).unwrap_or_default().min(THROTTLE_MAX)
+    }
+
+    fn fetch_bytes_max(&self) -> Option<u64> {
+        self.account.read_bytes_max()
     }
 
     fn quotas(&self) -> Vec<kafka::Quota> {

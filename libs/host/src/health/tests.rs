@@ -1,6 +1,9 @@
 //! Verdicts, events and rates for made-up statuses.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
+use status::{Status, Tolerance, Verdict};
 
 use super::*;
 
@@ -10,6 +13,7 @@ fn three_nodes() -> Vec<Value> {
         let link = |to| json!({"node": format!("n{to}"), "state": "up", "incarnation": 1});
         json!({
             "node": format!("n{id}"), "incarnation": 1, "epoch": 4, "serving": true,
+            "roles": ["log_server"],
             "plan": {"leader": "n1", "log_servers": ["n1", "n2", "n3"], "replication": 2},
             "recovery": {
                 "phase": if id == 1 { "serving" } else { "following" },
@@ -69,6 +73,26 @@ fn another_policy_or_none_is_a_problem_and_a_release_that_does_not_say_is_not() 
         });
         assert_eq!(codes, Vec::from_iter(differs.then_some("policy_differs")));
     }
+}
+
+#[test]
+fn no_failure_is_tolerated_with_an_old_register_a_broken_link_or_a_restarted_log_server() {
+    let behind = judged(|nodes| nodes[0]["recovery"]["register_behind"] = json!(true));
+    assert_eq!(behind, (Verdict::Degraded, 0, vec!["register_behind"]));
+    let broken = judged(|nodes| nodes[1]["connectivity"] = json!({"broken_links": [["n1", "n3"]]}));
+    assert_eq!(broken, (Verdict::Degraded, 0, vec!["link_broken"]));
+    assert_eq!(judged(|nodes| nodes[2]["roles"] = json!([])).1, 0);
+}
+
+#[test]
+fn settings_and_clocks_must_agree() {
+    let (_, _, codes) = judged(|nodes| {
+        nodes[0]["settings"] = json!({"audit": "1", "client_ca": "a"});
+        nodes[1]["settings"] = json!({"audit": "1", "client_ca": "b"});
+        nodes[1]["cluster"]["nodes"][0]["clock_offset_ms"] = json!(-7_200_000);
+        nodes[1]["cluster"]["nodes"][1]["clock_offset_ms"] = json!(500);
+    });
+    assert_eq!(codes, ["settings_differ", "clock_differs"]);
 }
 
 #[test]

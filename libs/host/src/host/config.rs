@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use common::Knobs;
 use common::transport::tls::ServerTls;
+use common::transport::tls::internal::FileVersions;
 use logserver::driver::Options as DriverOptions;
 
 use super::{ApiOptions, ArchiveOptions, GatewayOptions, NetworkOptions, Place, ReloadOptions};
@@ -33,12 +34,16 @@ pub struct Config {
     /// Without it, every client may do everything.
     pub access: Option<Access>,
     pub reload: ReloadOptions,
+    /// A change of these causes a reload, like that of the TLS files. The versions precede their first read.
+    pub watched_files: Vec<(PathBuf, FileVersions)>,
 
     /// The pause between retention passes. Zero turns them off.
     pub retention_pass: Duration,
     pub archive: Option<ArchiveOptions>,
     pub http: Option<HttpOptions>,
     pub kafka: Option<GatewayOptions>,
+    /// Whether a Kafka client needs only one of a certificate and a password.
+    pub kafka_takes_either: bool,
     pub api: Option<ApiOptions>,
 }
 

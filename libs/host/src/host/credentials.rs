@@ -12,6 +12,7 @@ use super::mesh::Mesh;
 use super::network::Network;
 use super::reload::{Loaded, Reloader};
 use super::service::Service;
+use super::settings::{self, Settings};
 use super::{certificate, development_tls};
 use crate::access::{Access, Revocation, Verifier};
 
@@ -21,6 +22,7 @@ pub(super) struct Credentials {
     revocation: Revocation,
     expiries: Expiries,
     reloader: Reloader,
+    settings: Settings,
 }
 
 /// The node's TLS settings.
@@ -35,7 +37,10 @@ pub(super) struct Certificates {
 impl Credentials {
     pub(super) fn new(config: &Config, tls: ServerTls, reloader: Reloader) -> Result<Self> {
         let register_tls = config.register.as_ref().and_then(|register| register.tls.as_ref());
+        let mut settings = settings::at_start(config);
+        settings.extend(settings::of_authorities(&tls)?);
         Ok(Self {
+            settings,
             access: config.access.clone(),
             revocation: Revocation::new(Verifier::load(&tls)?),
             expiries: Expiries::read(&tls, register_tls),
@@ -80,8 +85,10 @@ impl Credentials {
             services.iter_mut().for_each(|service| service.replace_tls(&tls.listeners));
             self.revocation.replace(tls.verifier);
             self.expiries.replace(tls.expiries);
+            self.settings.extend(tls.checksums);
         });
         let mut outcomes = vec![("tls", tls)];
+        self.settings.extend(loaded.kafka_users.iter().flatten().map(settings::of_users));
         let replace = |users| services.iter_mut().for_each(|service| service.replace_users(&users));
         outcomes.extend(loaded.kafka_users.map(|users| ("kafka_users", users.map(replace))));
         outcomes.extend(loaded.others);
@@ -90,6 +97,7 @@ impl Credentials {
 
     pub(super) fn report(&self, status: &mut Status) {
         status.certificates = self.expiries.report();
+        status.settings.clone_from(&self.settings);
         status.reload = self.reloader.report();
         status.permissions = Some(self.access().map(Access::report));
     }

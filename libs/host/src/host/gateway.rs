@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use cli_support::exit::Failure;
 use common::Halt;
+use common::transport::tls::ServerTls;
 use kafka_listener::{Bound, CONNECTIONS_MAX, Listener, Options, Policy, Users};
 use status::Status;
 
@@ -87,11 +88,19 @@ impl Gateway {
             Ok(ip) => SocketAddr::new(ip, config.port).to_string(),
             Err(_) => format!("{}:{}", config.host, config.port),
         };
-        let tls = uses_tls.then(|| credentials.tls().tcp_config()).transpose()?.map(Arc::new);
+        let takes_either =
+            host.kafka_takes_either && users.is_some() && credentials.tls().client_ca.is_some();
+        let load = if takes_either {
+            ServerTls::tcp_config_with_optional_client_auth
+        } else {
+            ServerTls::tcp_config
+        };
+        let tls = uses_tls.then(|| load(credentials.tls())).transpose()?.map(Arc::new);
         let options = Options { config, cluster, tls, users, connections_max: connections_max() };
         let admission = Arc::new(KafkaAdmission {
             access: credentials.access().cloned(),
             revocation: credentials.revocation().clone(),
+            takes_either,
             pulls_waiting_max: host.knobs.pulls_waiting_max,
         });
         let catalog = client.catalog().clone();
@@ -129,9 +138,10 @@ impl Service for Gateway {
     }
 
     fn replace_tls(&mut self, tls: &ListenerTls) {
+        let tls = if self.admission.takes_either { &tls.optional_client_auth } else { &tls.strict };
         match &mut self.state {
-            State::Bound(_, Options { tls: Some(current), .. }) => *current = tls.strict.clone(),
-            State::Serving(listener) => listener.replace_tls(tls.strict.clone()),
+            State::Bound(_, Options { tls: Some(current), .. }) => *current = tls.clone(),
+            State::Serving(listener) => listener.replace_tls(tls.clone()),
             _ => {}
         }
     }

@@ -91,15 +91,8 @@ impl Machine {
 
     /// The part of the status that comes from the node.
     pub(super) fn report(&self) -> Status {
-        let now = self.now();
-        let serving = self.readiness.verdict(&self.node, now, &self.knobs);
-        let ready = self.readiness.verdict_as_replica(&self.node, now, &self.knobs);
         let log = self.node.log_server().eviction_status();
-        let mut status = internal::status(&self.node, now);
-        status.serving = serving.is_ok();
-        status.not_serving_reason = serving.err().map(|reason| reason.name().to_owned());
-        status.ready = ready.is_ok();
-        status.not_ready_reason = ready.err().map(|reason| reason.name().to_owned());
+        let mut status = self.readiness.status(&self.node, self.now(), &self.knobs);
         status.counters.commits = self.node.commit_count();
         status.counters.copied_bytes = self.node.copied_bytes();
         status.archive.local_bytes = log.local_bytes;

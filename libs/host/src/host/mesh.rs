@@ -308,7 +308,7 @@ impl Mesh {
                 link.backoff.reset();
                 (link.last_error, link.stop_reason) = (None, None);
                 link.enter(State::Up);
-                // One that has joined has none.
+                // A node that has joined may have none.
                 let differs = definition.is_some_and(|ours| ours != hello.definition);
                 if !differs || hello.definition == 0 {
                     link.differs = None;
@@ -493,6 +493,8 @@ impl Link {
             incarnation: self.newest.map(|(newest, _)| newest.0),
             protocol: self.protocol,
             breaks: self.breaks,
+            superseded: self.is_succeeded,
+            clock_offset_ms: None,
             stop_reason: self.stop_reason.clone(),
             last_error: last_error.map(|(code, what, at)| status::LastError {
                 code: code.name().to_owned(),

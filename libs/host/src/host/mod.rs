@@ -40,6 +40,7 @@ mod report;
 mod row_expiry;
 mod service;
 mod services;
+mod settings;
 mod shell;
 mod space;
 mod table_reads;

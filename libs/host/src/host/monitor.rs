@@ -26,8 +26,11 @@ pub(super) struct Monitor {
     heard: BTreeMap<String, Arc<Status>>,
     /// When each linked node was last asked.
     polled: BTreeMap<NodeId, Option<Instant>>,
-    /// This node's summary, encoded once for all peers.
-    encoded: Option<String>,
+    /// The wall clock at each node's oldest unanswered request.
+    asked_ms: BTreeMap<NodeId, u64>,
+    clock_offsets_ms: BTreeMap<String, i64>,
+    /// This node's summary, built once for all peers.
+    summary: Option<serde_json::Value>,
     sampled: Option<Instant>,
     /// The next observation does not wait for its interval.
     is_outdated: bool,
@@ -54,8 +57,16 @@ impl Monitor {
         self.polled.clear();
     }
 
-    pub(super) fn encoded_summary(&self) -> Option<String> {
-        self.encoded.clone()
+    pub(super) fn encoded_summary(&mut self) -> Option<String> {
+        let summary = self.summary.as_mut()?;
+        summary["clock_ms"] = clock_ms().into();
+        Some(summary.to_string())
+    }
+
+    pub(super) fn report(&self, status: &mut Status) {
+        for link in status.cluster.iter_mut().flat_map(|cluster| &mut cluster.nodes) {
+            link.clock_offset_ms = self.clock_offsets_ms.get(&link.node).copied();
+        }
     }
 
     /// Combines this node's `status` with what the others have said.
@@ -71,7 +82,7 @@ impl Monitor {
     pub(super) fn observe(&mut self, now: Instant, cluster: Overview) {
         let health = cluster.health();
         self.take_links(&cluster.own);
-        self.encoded = Some(cluster.own.to_summary_json().to_string());
+        self.summary = Some(cluster.own.to_summary_json());
         for event in self.events.observe(&cluster, &health) {
             event.log();
         }
@@ -85,7 +96,11 @@ impl Monitor {
 
     /// The requests for summaries that are due.
     pub(super) fn polls(&mut self, now: Instant, from: Endpoint) -> impl Iterator<Item = Envelope> {
-        self.take_due_polls(now).into_iter().map(move |node| Envelope {
+        let due = self.take_due_polls(now);
+        for node in &due {
+            self.asked_ms.entry(*node).or_insert_with(clock_ms);
+        }
+        due.into_iter().map(move |node| Envelope {
             from,
             to: Endpoint { node, incarnation: Incarnation::ZERO, role: Role::Node },
             epoch: Epoch::ZERO,
@@ -95,14 +110,22 @@ impl Monitor {
 
     pub(super) fn handle_summary(&mut self, from: NodeId, reply: &StatusReply) {
         match Status::parse(&reply.json) {
-            Ok(summary) => drop(self.heard.insert(from.to_string(), Arc::new(summary))),
+            Ok(summary) => {
+                // The peer read its clock between the request and now, so a delay is no offset.
+                if let Some((asked, theirs)) = self.asked_ms.remove(&from).zip(summary.clock_ms) {
+                    let nearest = theirs.max(asked).min(clock_ms());
+                    self.clock_offsets_ms
+                        .insert(from.to_string(), theirs.wrapping_sub(nearest).cast_signed());
+                }
+                self.heard.insert(from.to_string(), Arc::new(summary));
+            }
             Err(error) => tracing::debug!(%from, %error, "cannot read a node's summary"),
         }
     }
 
     fn take_links(&mut self, own: &Status) {
         let up = own.links().iter().filter(|link| link.is_up());
-        let ids = up.filter_map(|link| link.node.strip_prefix('n')?.parse().ok()).map(NodeId);
+        let ids = up.filter_map(|link| node_id(&link.node));
         self.polled = ids.map(|id| (id, self.polled.get(&id).copied().flatten())).collect();
     }
 
@@ -114,6 +137,15 @@ impl Monitor {
         due.iter_mut().for_each(|(_, at)| **at = Some(now));
         due.into_iter().map(|(node, _)| *node).collect()
     }
+}
+
+pub(super) fn clock_ms() -> u64 {
+    crate::clock::wall().0 / 1000
+}
+
+/// Parses a node's name in a status.
+pub(super) fn node_id(name: &str) -> Option<NodeId> {
+    name.strip_prefix('n')?.parse().ok().map(NodeId)
 }
 
 fn is_due(last: Option<Instant>, now: Instant) -> bool {

@@ -4,7 +4,7 @@
 //! learns their outcome from a later read.
 //!
 //! A serving epoch sends no requests, so the idle thread probes a shared register. The status then shows an
-//! outage before a recovery needs the register.
+//! outage or a rollback before a recovery needs the register.
 //!
 //! Dropping [`RegisterThread`] cancels a request to a server, and waits for a write to a file.
 
@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use bytes::Bytes;
 use common::register::{RegisterAnswer, RegisterOutcome, RegisterRequest};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -49,6 +50,8 @@ struct History {
     /// When `reach` became what it is.
     since: Option<Instant>,
     last_error: Option<Failed>,
+    /// The value of the last probe, until the loop takes it.
+    probed: Option<Bytes>,
 }
 
 /// What the last answer says.
@@ -118,6 +121,10 @@ impl RegisterThread {
         }
     }
 
+    pub(super) fn take_probed(&self) -> Option<Bytes> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner).probed.take()
+    }
+
     /// For `status`.
     pub(super) fn report(&self) -> status::Register {
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
@@ -154,6 +161,9 @@ async fn serve(
             // A read that is dropped half-way has done nothing.
             outcome = look_after(&mut register, probe) => {
                 take(&outcome);
+                if let RegisterOutcome::Value(_, value) = outcome {
+                    history.lock().unwrap_or_else(PoisonError::into_inner).probed = Some(value);
+                }
                 continue;
             }
         };

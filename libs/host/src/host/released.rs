@@ -171,7 +171,9 @@ fn config(options: &HostOptions, serve: &ServeOptions) -> Config {
         network: serve.network,
         archive: serve.archive.clone(),
         http: options.http.map(http),
+        watched_files: Vec::new(),
         kafka: None,
+        kafka_takes_either: false,
         api: None,
     }
 }

@@ -1,15 +1,19 @@
-//! Reloads a running node's files on SIGHUP. Only connections whose credentials have ended are closed.
+//! Reloads a running node's files when they change, and on SIGHUP. Only connections whose credentials have
+//! ended are closed.
 //!
 //! ```text
-//!  SIGHUP --> a thread reads and checks the files --Loaded--> the node's loop swaps the results in
+//!  a thread reads and checks the files --Loaded--> the node's loop swaps the results in
 //! ```
 //!
 //! The TLS files change together or not at all. Every other part is independent, so that a bad certificate
 //! does not hold up the removal of a user.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use common::transport::tls::internal::FileVersions;
 use common::transport::tls::{
     self, ClientTls, LoadedClientTls, LoadedServerTls, ServerTls, SharedClientTls, Voucher,
 };
@@ -20,7 +24,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::config::Config;
 use super::expiry::{self, Expiry};
 use super::service::ListenerTls;
+use super::settings::{self, Settings};
 use crate::access::{Access, Verifier};
+
+/// Changed files are read once they have stayed the same for this long, so that a copy can finish.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Refused TLS files are tried again after so many polls: a certificate may not have been valid yet.
+const RETRY_POLLS: u32 = 30;
 
 /// Reads a file again. It runs on its own thread and may block.
 pub type Loader<T> = Arc<dyn Fn() -> Result<T> + Send + Sync>;
@@ -78,6 +88,7 @@ pub(super) struct LoadedTls {
     pub(super) listeners: ListenerTls,
     pub(super) verifier: Verifier,
     pub(super) expiries: Vec<Expiry>,
+    pub(super) checksums: Settings,
 }
 
 #[derive(Clone)]
@@ -87,6 +98,12 @@ struct TlsFiles {
     /// The name under which peers know this node.
     tls_name: Option<String>,
     access: Option<Access>,
+}
+
+struct FileWatch {
+    paths: Arc<[PathBuf]>,
+    /// Just before the last reload.
+    loaded: Option<FileVersions>,
 }
 
 impl Reloader {
@@ -103,9 +120,18 @@ impl Reloader {
             tls_name: known.map(|node| node.tls_name.clone()),
             access: options.access.clone(),
         };
+        let ServerTls { identity, client_ca, node_ca } = accepting.clone();
+        let paths =
+            [identity.certificate, identity.key].into_iter().chain(client_ca).chain(node_ca);
+        let others = options.watched_files.iter();
+        let paths: Arc<[PathBuf]> =
+            paths.chain(others.clone().map(|(path, _)| path.clone())).collect();
+        let is_current =
+            |_: &_| others.clone().all(|(path, read)| FileVersions::of([path]) == *read);
+        let watch = FileWatch { loaded: Some(FileVersions::of(&*paths)).filter(is_current), paths };
         let dialing = SharedClientTls::open(dialing)?;
         let (sender, results) = mpsc::channel(1);
-        tokio::spawn(load_on_hangups(options.reload.clone(), files, sender));
+        tokio::spawn(load_on_changes(options.reload.clone(), files, watch, sender));
         Ok(Self { results, dialing, count: 0, errors: Vec::new() })
     }
 
@@ -139,26 +165,61 @@ impl Reloader {
     }
 }
 
-async fn load_on_hangups(options: ReloadOptions, files: TlsFiles, results: mpsc::Sender<Loaded>) {
+async fn load_on_changes(
+    options: ReloadOptions,
+    files: TlsFiles,
+    mut watch: FileWatch,
+    results: mpsc::Sender<Loaded>,
+) {
     let Some(Hangups(mut hangups)) = options.hangups.clone() else { return };
-    while hangups.changed().await.is_ok() {
-        let (options, files, (sender, loaded)) =
-            (options.clone(), files.clone(), oneshot::channel());
-        // Not `spawn_blocking`: a read that hangs would keep the runtime from shutting down.
-        let started = std::thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            let _stopped = sender.send(Loaded {
-                tls: files.load(),
-                kafka_users: options.kafka_users.map(|load| load()),
-                others: options.others.iter().map(|(part, load)| (*part, load())).collect(),
-            });
+    let mut is_refused = false;
+    loop {
+        tokio::select! {
+            Ok(()) = hangups.changed() => {}
+            () = watch.changed() => {}
+            () = tokio::time::sleep(RETRY_POLLS * POLL_INTERVAL), if is_refused => {}
+        }
+        watch.loaded = watch.versions().await;
+        let (options, files) = (options.clone(), files.clone());
+        let loaded = on_thread(move || Loaded {
+            tls: files.load(),
+            kafka_users: options.kafka_users.map(|load| load()),
+            others: options.others.iter().map(|(part, load)| (*part, load())).collect(),
         });
-        let loaded = loaded.await.unwrap_or_else(|_| {
-            let error = started.err().map_or(anyhow!("the reload thread panicked"), Into::into);
-            Loaded { tls: Err(error), kafka_users: None, others: Vec::new() }
-        });
+        let failed = |error| Loaded { tls: Err(error), kafka_users: None, others: Vec::new() };
+        let loaded = loaded.await.unwrap_or_else(failed);
+        is_refused = loaded.tls.is_err();
         if results.send(loaded).await.is_err() {
             return;
         }
+    }
+}
+
+/// Not `spawn_blocking`: a read that hangs would keep the runtime from shutting down.
+async fn on_thread<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("reload".to_owned())
+        .spawn(move || drop(sender.send(read())))?;
+    result.await.context("the reload thread panicked")
+}
+
+impl FileWatch {
+    async fn changed(&self) {
+        let mut last = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let now = self.versions().await;
+            if now != self.loaded && now == last {
+                return;
+            }
+            last = now;
+        }
+    }
+
+    async fn versions(&self) -> Option<FileVersions> {
+        let paths = self.paths.clone();
+        on_thread(move || FileVersions::of(&*paths)).await.ok()
     }
 }
 
@@ -178,6 +239,7 @@ impl TlsFiles {
             },
             verifier: Verifier::load(&self.accepting)?,
             expiries: expiry::of_node(&self.accepting),
+            checksums: settings::of_authorities(&self.accepting)?,
         };
         let at_file = || path.display().to_string();
         // Each part above has read the file itself, and they must agree on the node's own certificate.

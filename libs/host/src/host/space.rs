@@ -1,10 +1,13 @@
-//! Takes the space of the logs from the nodes' statuses, for proxies and the compaction of tables.
+//! Takes the space of the logs from the nodes' statuses, for proxies, the leader and compaction of tables.
+
+use std::collections::BTreeMap;
 
 use client::internal::LogSpace;
 use common::{NodeId, StreamId};
-use node::internal::SpaceReport;
+use node::internal::{LogSize, SpaceReport};
 use status::Status;
 
+use super::monitor::node_id;
 use crate::health::Overview;
 
 pub(super) fn for_proxies(cluster: &Overview) -> SpaceReport {
@@ -28,6 +31,15 @@ pub(super) fn for_compaction(cluster: &Overview, segment_bytes: u64) -> LogSpace
     }
 }
 
+pub(super) fn for_leader(cluster: &Overview) -> BTreeMap<NodeId, LogSize> {
+    let size = |node: &Status| {
+        let (id, free_bytes) = free_bytes(node)?;
+        Some((id, LogSize { used_bytes: node.space.as_ref()?.used_bytes, free_bytes }))
+    };
+    // With an archive, a smaller disk can hold the same streams.
+    cluster.live().filter(|node| !node.archive.enabled).filter_map(size).collect()
+}
+
 fn log_servers(cluster: &Overview) -> impl Iterator<Item = &Status> {
     cluster
         .live()
@@ -39,5 +51,5 @@ fn is_full(node: &Status) -> bool {
 }
 
 fn free_bytes(node: &Status) -> Option<(NodeId, u64)> {
-    Some((NodeId(node.node.strip_prefix('n')?.parse().ok()?), node.space.as_ref()?.free_bytes))
+    Some((node_id(&node.node)?, node.space.as_ref()?.free_bytes))
 }

@@ -17,6 +17,7 @@ const TOOK: &str = "millrace_leader_last_recovery_seconds";
 const PHASES: &str = "millrace_leader_last_recovery_phase_seconds";
 const BUILD: &str = "millrace_build_info";
 const HEALTH: &str = "millrace_cluster_health";
+const PROBLEM: &str = "millrace_cluster_problem";
 const TOLERATED: &str = "millrace_cluster_failures_tolerated";
 
 const METADATA: Metadata<'static> =
@@ -79,6 +80,7 @@ impl Scrape {
             (TOOK, "How long the last recovery took until clients were served"),
             (PHASES, "How long each phase of the last recovery took"),
             (HEALTH, "1 for this node's verdict on the cluster, 0 for the other verdicts"),
+            (PROBLEM, "1 for the code of each warning or critical problem that this node sees"),
             (TOLERATED, "How many more failures of this kind leave the cluster serving"),
         ];
         for (name, help) in rows().map(|row| (row.name, row.help)).chain(others) {
@@ -127,6 +129,11 @@ impl Scrape {
         for verdict in Verdict::ALL {
             let is_so = f64::from(health.verdict == verdict);
             self.gauge(HEALTH, vec![Label::new("verdict", verdict.name())], is_so);
+        }
+        for problem in
+            health.problems.iter().filter(|problem| problem.level <= status::Level::Warning)
+        {
+            self.gauge(PROBLEM, vec![Label::new("code", problem.code.clone())], 1.0);
         }
         for (kind, count) in [
             ("leader_candidates", health.tolerates.leader_candidates),

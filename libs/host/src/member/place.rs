@@ -62,7 +62,8 @@ impl Place {
 
     /// Where clients reach the nodes.
     #[must_use]
-    pub(crate) fn addresses(&self) -> Vec<NodeAddress> {
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<NodeAddress> {
         let address = |known: &DefinedNode| NodeAddress {
             node: known.id,
             address: known.address.clone(),

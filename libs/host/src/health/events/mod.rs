@@ -5,11 +5,11 @@ mod throttle;
 use std::collections::BTreeMap;
 
 use cli_support::escape;
+use node::internal::POLICY_DIFFERS;
 use status::{Health, Link, Members, Plan, Verdict};
 
 use self::throttle::Throttle;
 use super::Overview;
-use super::problems::POLICY_DIFFERS;
 
 /// A verdict or an unfinished recovery is logged once it has lasted this long.
 const SETTLE_MS: u64 = 2_000;

@@ -218,6 +218,9 @@ impl Shell {
             self.peers.send(&request);
         }
         self.dial_due_watches(now);
+        if let Some(value) = self.register.as_ref().and_then(RegisterThread::take_probed) {
+            self.step(Input::RegisterProbe(value.into()));
+        }
         let is_waiting = self.disk.driver().is_waiting_for_space();
         self.step(Input::WaitingForSpace(is_waiting));
         if self.disk.take_measurement_due(now) {

@@ -10,7 +10,7 @@ use status::Status;
 
 use super::Shell;
 use crate::host::mesh::Mesh;
-use crate::host::monitor::SUMMARY_REQUEST;
+use crate::host::monitor::{SUMMARY_REQUEST, clock_ms};
 use crate::host::register::RegisterThread;
 use crate::host::{process, space};
 
@@ -46,6 +46,8 @@ impl Shell {
         self.services.all().for_each(|service| service.report(&mut status));
         status.register = self.register.as_ref().map(RegisterThread::report);
         status.cluster = self.mesh.as_ref().map(Mesh::report);
+        self.monitor.report(&mut status);
+        status.clock_ms = Some(clock_ms());
         status.proxy_threads = self.proxy_threads.report();
         status.counters.log_lines_dropped = crate::stderr::dropped_count();
         status
@@ -60,6 +62,7 @@ impl Shell {
                 .note_space(space::for_compaction(&cluster, self.machine.knobs().segment_bytes));
         }
         self.step(Input::Space(space::for_proxies(&cluster)));
+        self.step(Input::LogSizes(space::for_leader(&cluster)));
         self.monitor.observe(now, cluster);
     }
 }

@@ -90,6 +90,8 @@ fn config(directory: &Path) -> Config {
             users: None,
             allows_insecure: false,
         }),
+        kafka_takes_either: false,
+        watched_files: Vec::new(),
         api: Some(ApiOptions { listen, uses_tls: false, allows_insecure: false }),
     }
 }

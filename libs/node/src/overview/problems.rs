@@ -1,7 +1,5 @@
 //! What is wrong with the cluster, and what the operator should do about it.
 
-use std::collections::BTreeMap;
-
 use common::internal::MemoryBudget;
 use common::retention::CURSORS_MAX;
 use status::{LastError, Level, Problem, Retention, Status};
@@ -10,8 +8,6 @@ use super::{Overview, reaches_register};
 
 /// The problem that makes a serving cluster read-only.
 pub(super) const DISK_FULL: &str = "disk_full";
-/// It is logged even while another problem decides the verdict.
-pub(super) const POLICY_DIFFERS: &str = "policy_differs";
 /// Problems in one status; the most severe are kept.
 const PROBLEMS_MAX: usize = 100;
 const BUDGET_WARNING_PERCENT: u64 = 80;
@@ -36,7 +32,8 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     cluster.live().for_each(|node| found.check_space(node));
     cluster.live().for_each(|node| found.check_node(node));
     found.check_archive();
-    found.check_policies();
+    found.check_settings();
+    found.check_clocks();
     found.check_leader();
     found.check_cursors();
     found.check_kafka_state();
@@ -46,8 +43,8 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     found.all
 }
 
-struct Problems<'a> {
-    cluster: &'a Overview,
+pub(super) struct Problems<'a> {
+    pub(super) cluster: &'a Overview,
     all: Vec<Problem>,
 }
 
@@ -104,13 +101,23 @@ impl Problems<'_> {
             }
         }
         if cluster.is_complete() && cluster.candidates().next().is_none() {
-            let action = "Start a node that is in `leaders` of the cluster configuration.";
+            let action =
+                "Start a node that is in `leaders` of the cluster file, or has joined with it.";
             let what = "no leader candidate is reachable".to_owned();
             self.add(Level::Critical, "no_leader_candidate", what, action);
         }
     }
 
     fn check_register(&mut self) {
+        let behind =
+            Vec::from_iter(self.cluster.with_old_register().map(|node| node.node.as_str()));
+        if !behind.is_empty() {
+            let what =
+                format!("the register lacks the serving epoch, as read by {}", behind.join(", "));
+            let action = "Stop no node. The leader repairs it within seconds; if this lasts, check that all \
+                nodes use the same register, and that it accepts writes.";
+            self.add(Level::Warning, "register_behind", what, action);
+        }
         let cut_off: Vec<_> =
             self.cluster.candidates().filter(|node| !reaches_register(node)).collect();
         let Some(register) = cut_off.iter().find_map(|node| node.register.as_ref()) else { return };
@@ -222,7 +229,7 @@ impl Problems<'_> {
         }
         if !summary.reload.errors.is_empty() {
             let what = format!("{node} refused changed files at its last reload");
-            let action = "Fix the files in `reload.errors` of its status, and send SIGHUP again.";
+            let action = "Fix the files in `reload.errors` of its status.";
             self.add(Level::Warning, "reload_failed", what, action);
         }
         for certificate in &summary.certificates {
@@ -237,7 +244,7 @@ impl Problems<'_> {
             let what = format!("certificate {:?} of {node} {when}", certificate.name);
             let action = match certificate.name.starts_with("register_") {
                 true => "Replace its files and restart the node.",
-                false => "Replace its files and send SIGHUP to the node.",
+                false => "Replace its files on the node.",
             };
             self.add(Level::Warning, "certificate_expiring", what, action);
         }
@@ -293,21 +300,6 @@ impl Problems<'_> {
             let action =
                 "See `archive` in the status of the archiver's node. The disks fill up meanwhile.";
             self.add(Level::Warning, "archive_lagging", what, action);
-        }
-    }
-
-    fn check_policies(&mut self) {
-        let mut nodes = BTreeMap::<_, Vec<&str>>::new();
-        for summary in self.cluster.live() {
-            let Some(permissions) = &summary.permissions else { continue };
-            let policy = permissions.as_ref().map_or("none", |of| &of.policy);
-            nodes.entry(policy).or_default().push(&summary.node);
-        }
-        if nodes.len() > 1 {
-            let each = nodes.iter().map(|(policy, on)| format!("{policy} on {}", on.join(", ")));
-            let what = format!("the nodes' policies differ: {}", Vec::from_iter(each).join("; "));
-            let action = "Give every node the same --policy file, and send each SIGHUP.";
-            self.add(Level::Warning, POLICY_DIFFERS, what, action);
         }
     }
 
@@ -400,10 +392,12 @@ impl Problems<'_> {
         let links = cluster.own.links();
         let are_all_up = cluster.expected_links().all(|link| link.is_up()) && cluster.is_complete();
         if !links.is_empty() && are_all_up && cluster.candidates().count() == 1 {
-            let action =
-                "For failover, list several nodes in `leaders` of the cluster configuration.";
+            let action = "For failover, list several nodes in `leaders` of the cluster configuration, and \
+                give joined nodes --cluster.";
+            // It is a choice of the operator, unless candidates were removed.
+            let has_removed = cluster.members().is_some_and(|members| !members.removed.is_empty());
             self.add(
-                Level::Notice,
+                if has_removed { Level::Warning } else { Level::Notice },
                 "single_candidate",
                 "only one node can lead".to_owned(),
                 action,
@@ -411,7 +405,7 @@ impl Problems<'_> {
         }
     }
 
-    fn add(&mut self, level: Level, code: &'static str, what: String, action: &str) {
+    pub(super) fn add(&mut self, level: Level, code: &'static str, what: String, action: &str) {
         self.all.push(Problem { level, code: code.to_owned(), what, action: action.to_owned() });
     }
 }
