@@ -2,27 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use cli_support::layout::DEFINITION_FILE;
 use cli_support::toml_file;
 use common::transport::tls;
-use millrace_host::small_file;
 use rcgen::KeyPair;
 use serde_json::json;
 
 use super::deployment::{
-    self, Authority, CLIENT_CA_FILE, CLIENT_CERTIFICATE_FILE, CONFIG_FILE, Files, LifetimeArgs,
-    NODE_CA_FILE, NodeArgs, NodePlan, NodeSpec, POLICY_FILE, REGISTER_FILES, Subject,
+    self, Authority, CLIENT_CA_FILE, CLIENT_CERTIFICATE_FILE, CONFIG_FILE, Existing, Files,
+    LifetimeArgs, NODE_CA_FILE, NodeArgs, NodePlan, NodeSpec, POLICY_FILE, REGISTER_FILES, Revoked,
+    Subject, issued,
 };
 use super::exit::{Exit, Failure};
-use super::output::Output;
+use super::output::{Output, complain};
 use crate::definition::Definition;
 use crate::host::not_after;
 
 /// The limit of a common name in RFC 5280.
 const NAME_BYTES_MAX: usize = 64;
 const RENEW_ADVICE: &str = "use --renew, or for a new key move it away; a node's may hold its data";
+/// A renewal writes no configuration.
+const SETTINGS: [&str; 4] = ["data_dir", "kafka_port", "api_port", "archive"];
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertificateVerb {
@@ -30,7 +32,7 @@ pub(crate) enum CertificateVerb {
     Client(ClientArgs),
     /// Writes a node's directory with a new certificate, or renews its certificate.
     Node(NodeCertificateArgs),
-    /// Adds a certificate to the revocation list in its CA's file.
+    /// Adds certificates to the revocation list in their CA's file.
     Revoke(RevokeArgs),
 }
 
@@ -51,8 +53,9 @@ pub(crate) struct ClientArgs {
 #[command(after_help = "Examples:\n  \
     millrace certificate node log4:7070=rack-d --dir ./blue --data-dir /var/lib/millrace\n  \
     millrace certificate node log1:7070 --dir ./blue --renew\n\n\
-    A node whose address is not in DIR/cluster.toml is configured to join the running cluster.")]
-#[command(mut_arg("renew", |renew| renew.conflicts_with_all(["data_dir", "kafka_port", "api_port"])))]
+    A node whose address is not in DIR/cluster.toml is configured to join the running cluster.\n\
+    Settings that are not given come from the first node that has a directory in DIR.")]
+#[command(mut_arg("renew", |renew| renew.conflicts_with_all(SETTINGS)))]
 pub(crate) struct NodeCertificateArgs {
     /// The node's `HOST:PORT`, or `HOST:PORT=LABEL` with its failure domain.
     #[arg(value_name = "NODE")]
@@ -65,12 +68,16 @@ pub(crate) struct NodeCertificateArgs {
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  \
+    millrace certificate revoke --principal billing --dir ./blue\n  \
     millrace certificate revoke ./blue/clients/billing/client.pem --dir ./blue\n\n\
-    Then copy the changed CA file to every node, and send each SIGHUP.")]
+    Then copy the changed CA file to every node.")]
 pub(crate) struct RevokeArgs {
-    /// The certificate of a client or a node (PEM).
-    #[arg(value_name = "FILE")]
-    certificate: PathBuf,
+    /// The certificate of a client or a node (PEM). Earlier ones for the same key are revoked too.
+    #[arg(value_name = "FILE", required_unless_present = "principal")]
+    certificate: Option<PathBuf>,
+    /// Revokes all certificates of this client. Its password, if any, stays valid.
+    #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "certificate")]
+    principal: Option<String>,
     /// Directory that `cluster init` wrote.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -105,13 +112,17 @@ fn client(ClientArgs { name, issue }: &ClientArgs, output: Output) -> Result<Exi
         "copy it to the client".to_owned()
     } else {
         let (trusted, days) = (issue.read(NODE_CA_FILE)?, issue.lifetime.days);
-        deployment::client_files(name, &issue.definition()?, trusted.as_bytes(), &authority, days)?
+        let definition = issue.definition()?;
+        let joined = Existing::read(&issue.dir, &definition)?.joined;
+        let addresses = deployment::addresses(&definition, &joined);
+        deployment::client_files(name, &addresses, trusted.as_bytes(), &authority, days)?
             .create(&directory, RENEW_ADVICE)?;
         format!(
             "grant {name:?} permissions in the policy, and connect with --dir {}",
             directory.display()
         )
     };
+    issued::record(&issue.dir, &certificate)?;
     report(&directory, &certificate, &next, output)
 }
 
@@ -132,28 +143,41 @@ fn node(args: &NodeCertificateArgs, output: Output) -> Result<Exit> {
     let directory = issue.dir.join(plan.directory());
     let certificate = directory.join(NodePlan::CERTIFICATE_FILE);
     let next = if issue.renew {
-        issue.renew(&certificate, &plan.subject(), &authority)?;
-        "copy it to the node, and send the node SIGHUP".to_owned()
+        let previous = issued::extra_names(&certificate);
+        issue.renew(&certificate, &plan.subject(config.extra_names_or(&previous)), &authority)?;
+        "copy it to the node".to_owned()
     } else {
-        plan.files(&definition, &issue.shared_files()?, config, &authority, issue.lifetime.days)?
+        let (existing, days) = (Existing::read(&issue.dir, &definition)?, issue.lifetime.days);
+        plan.files(&definition, &issue.shared_files()?, config, &existing, &authority, days)?
             .create(&directory, RENEW_ADVICE)?;
-        let config = directory.join(CONFIG_FILE);
+        deployment::tell_clients(&issue.dir, &plan.address)?;
+        let origin = match &existing.source {
+            Some(source) => format!("it inherits the settings of {}", source.display()),
+            None => "no other node has a directory here, so it inherits no Kafka, API or archive"
+                .to_owned(),
+        };
         format!(
-            "copy the directory to its host, and run: millrace serve --config {}",
-            config.display()
+            "{origin}\ncopy the directory to its host, and run: millrace serve --config {}",
+            directory.join(CONFIG_FILE).display()
         )
     };
+    issued::record(&issue.dir, &certificate)?;
     report(&directory, &certificate, &next, output)
 }
 
 fn revoke(args: &RevokeArgs, output: Output) -> Result<Exit> {
-    let (ca, count) = deployment::revoke(&args.dir, &args.certificate)
-        .map_err(|error| Failure::usage(format!("certificate_revoke: {error:#}")))?;
+    let revoked = match (&args.certificate, &args.principal) {
+        (Some(file), _) => deployment::revoke_file(&args.dir, file),
+        (None, name) => {
+            deployment::revoke_principal(&args.dir, name.as_deref().expect("clap requires one"))
+        }
+    };
+    let Revoked { ca, count, warning } =
+        revoked.map_err(|error| Failure::usage(format!("certificate_revoke: {error:#}")))?;
+    warning.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
     let ca = ca.to_string_lossy();
     output.print(&json!({"ca": ca, "revoked": count}), || {
-        format!(
-            "wrote {ca}; revoked certificates: {count}\ncopy it to every node, and send each SIGHUP"
-        )
+        format!("wrote {ca}; revoked certificates: {count}\ncopy it to every node")
     })?;
     Ok(Exit::Done)
 }
@@ -172,10 +196,11 @@ impl IssueArgs {
             ))
         })?;
         let pem = authority.sign(subject, &KeyPair::try_from(&key)?, self.lifetime.days)?;
-        let name = certificate.file_name().and_then(|name| name.to_str());
-        let (directory, name) =
-            certificate.parent().zip(name).context("the path has no file name")?;
-        small_file::replace(directory, name, pem.as_bytes())
+        // An earlier release may have issued it.
+        if issued::parse(certificate).is_ok() {
+            issued::record(&self.dir, certificate)?;
+        }
+        deployment::replace(certificate, &pem)
     }
 
     fn definition(&self) -> Result<Definition, Failure> {

@@ -22,6 +22,7 @@ use millrace_host::member::{Card, Member, MemberLock, Standing};
 use super::connect::is_development;
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use crate::definition::Definition;
 use crate::host::Place;
 
 /// How long a node that has joined before waits for news of the cluster, when it starts.
@@ -34,7 +35,7 @@ const VIEW_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Args, Clone, Debug)]
 pub(crate) struct JoinArgs {
     /// Joins a running cluster as a standby node, through these comma-separated `host:port`.
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', conflicts_with_all = ["cluster", "node"],
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', conflicts_with = "node",
         requires_all = ["tls_ca", "tls_cert", "tls_key", "listen"])]
     pub(crate) join: Vec<String>,
     /// Address at which others reach this node (default: --listen).
@@ -87,6 +88,8 @@ impl JoinArgs {
                 .or_else(|| is_development(&ca).then(|| DEVELOPMENT_NAME.to_owned())),
             is_pinned: false,
         };
+        // The nodes of --join may all have been replaced since.
+        options.known = known.iter().flat_map(Place::addresses).collect();
         let asked = ask(self.join.clone(), options, card);
         let asked = match &known {
             None => asked.await,
@@ -112,6 +115,20 @@ impl JoinArgs {
             (Err(error), _) => Err(error.into()),
         }
     }
+}
+
+/// Makes a joined node a leader candidate of the cluster in `definition`.
+pub(super) fn as_candidate(place: Place, definition: &Definition) -> Result<Place, Failure> {
+    if definition.cluster != place.cluster {
+        return Err(Failure::usage(format!(
+            "cluster_conflict: --cluster describes {:?}, but the node has joined {:?}",
+            definition.cluster, place.cluster
+        )));
+    }
+    let mut topology = definition.topology.clone();
+    topology.candidates.retain(|node| *node != place.node);
+    topology.candidates.push(place.node);
+    Ok(Place { leads: Some(topology), checksum: Some(definition.checksum()), ..place })
 }
 
 /// The number that the register holds for the card, and how the cluster stands.

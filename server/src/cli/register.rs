@@ -88,13 +88,13 @@ impl RegisterArgs {
         self.at(definition.register.clone(), &definition.cluster)
     }
 
-    /// A node that joins never asks the register.
+    /// A node that joins takes the register from `--cluster`, or has none.
     ///
     /// # Errors
     /// A failure of usage when these options name one.
     pub(crate) fn refuse_beside_join(&self) -> Result<()> {
         if self.register.reveal() != "file" {
-            let what = "cluster_conflict: --join does not use the register; remove --register and \
+            let what = "cluster_conflict: --join takes the register from --cluster; remove --register and \
                 MILLRACE_REGISTER";
             return Err(Failure::usage(what).into());
         }

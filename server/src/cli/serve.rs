@@ -16,9 +16,10 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::{toml_file, units};
+use common::Halt;
 use common::internal::MemoryBudget;
+use common::transport::tls::internal::FileVersions;
 use common::transport::tls::{Identity, ServerTls};
-use common::{Halt, Knobs};
 use futures_util::FutureExt;
 use logserver::driver::{Barrier, EngineKind, Options as DriverOptions};
 use millrace_host::access::{Access, warn_if_open};
@@ -26,9 +27,10 @@ use millrace_host::small_file;
 use serde_json::json;
 
 use self::network::NetworkArgs;
+pub(super) use self::network::bindable;
 use super::connect::block_on;
 use super::exit::{Exit, Failure};
-use super::join::JoinArgs;
+use super::join::{self, JoinArgs};
 use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
@@ -72,13 +74,14 @@ enum BarrierChoice {
     An option such as --quota-bytes can also be set by the variable MILLRACE_SERVE_QUOTA_BYTES, or by\n\
     quota_bytes in the --config file. A flag overrides the variable, which overrides the file.\n\n\
     Prints one line once it is serving, and shuts down gracefully on SIGTERM or SIGINT.\n\
-    SIGHUP reloads certificates, Kafka users and the policy."))]
+    Reloads certificates, Kafka users and the policy when their files change, and on SIGHUP."))]
+#[command(group(clap::ArgGroup::new("member").args(["node", "join"])))]
 pub(crate) struct ServeArgs {
     /// Data directory; created if missing.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Cluster configuration file (TOML).
-    #[arg(long, value_name = "FILE", requires = "node")]
+    /// Cluster configuration file (TOML). With --join, it lets this node lead.
+    #[arg(long, value_name = "FILE", requires = "member")]
     pub(crate) cluster: Option<PathBuf>,
     /// This node's id in the --cluster file.
     #[arg(long, value_name = "ID", requires = "cluster")]
@@ -127,7 +130,7 @@ pub(crate) struct ServeArgs {
     /// if there is one.
     #[arg(long, requires = "http")]
     http_tls: bool,
-    /// Permissions and limits (TOML): everything that it does not grant is refused. SIGHUP reloads it.
+    /// Permissions and limits (TOML): everything that it does not grant is refused.
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
     /// Shows the contents of records to everyone who can reach --http (default: only on loopback, and not
@@ -186,12 +189,21 @@ impl ServeArgs {
         kafka: Option<GatewayOptions>,
         access: Option<Access>,
         reload: ReloadOptions,
+        watched_files: Vec<(PathBuf, FileVersions)>,
         output: Output,
     ) -> Result<Config> {
         let mut knobs = self.memory_bytes.unwrap_or_else(cli_support::memory::available).knobs();
         knobs.audit_bytes_max = knobs.audit_bytes_max.min(self.quota_bytes.unwrap_or(u64::MAX) / 8);
         knobs.audit |= u64::from(self.audit);
-        let defined = self.defined(&mut knobs)?;
+        let wrong = |error: DefinitionError| Failure::usage(error.to_string());
+        let read = |file| Definition::read_with_knobs(file, &mut knobs).map_err(wrong);
+        let definition = self.cluster.as_deref().map(read).transpose()?;
+        let mut place = match (&definition, self.node) {
+            (Some(file), Some(node)) => {
+                Some(Place::defined(file, file.this_node(node).map_err(wrong)?.id))
+            }
+            _ => None,
+        };
         for (name, value) in &self.knobs {
             if !knobs.set(name, *value) {
                 let what = format!("unknown knob {name:?}; see `millrace knobs`");
@@ -207,19 +219,18 @@ impl ServeArgs {
             );
             return Err(Failure::usage(what).into());
         }
-        let tls = self.tls(defined.as_ref().map(|(_, place)| place))?;
-        let (place, register) = match (defined, &tls) {
-            (Some((definition, place)), _) => {
-                (Some(place), Some(self.register.options_of(&definition)?))
-            }
-            (None, Some(tls)) if !self.join.join.is_empty() => {
-                self.register.refuse_beside_join()?;
-                let (directory, identity) = (self.dir.clone(), tls.identity.clone());
-                let place = self.join.place(directory, self.listen, identity, output).await?;
-                (Some(place), None)
-            }
-            (None, _) => (None, Some(self.register.options()?)),
+        let tls = self.tls(place.as_ref())?;
+        let joins = !self.join.join.is_empty();
+        let register = match &definition {
+            Some(definition) => Some(self.register.options_of(definition)?),
+            None if joins => self.register.refuse_beside_join().map(|()| None)?,
+            None => Some(self.register.options()?),
         };
+        if let Some(tls) = tls.as_ref().filter(|_| joins) {
+            let (directory, identity) = (self.dir.clone(), tls.identity.clone());
+            let joined = self.join.place(directory, self.listen, identity, output).await?;
+            place = Some(definition.iter().try_fold(joined, join::as_candidate)?);
+        }
         Ok(Config {
             directory: self.dir.clone(),
             listen: self.listen_at(place.as_ref())?,
@@ -244,12 +255,14 @@ impl ServeArgs {
             network: self.network.options(),
             access,
             reload,
-            http: self.http.map(|listen| HttpOptions {
+            watched_files,
+            http: self.http.map(bindable).map(|listen| HttpOptions {
                 listen,
                 uses_tls: self.http_tls,
                 shows_records: self.http_records,
             }),
             kafka,
+            kafka_takes_either: self.kafka.takes_either(),
             api: self.api.options(),
             retention_pass: Duration::from_secs(self.retention_seconds),
             register,
@@ -287,18 +300,9 @@ impl ServeArgs {
         reload
     }
 
-    fn defined(&self, knobs: &mut Knobs) -> Result<Option<(Definition, Place)>> {
-        let (Some(file), Some(node)) = (&self.cluster, self.node) else { return Ok(None) };
-        let wrong = |error: DefinitionError| Failure::usage(error.to_string());
-        let definition = Definition::read_with_knobs(file, knobs).map_err(wrong)?;
-        let node = definition.this_node(node).map_err(wrong)?.id;
-        let place = Place::defined(&definition, node);
-        Ok(Some((definition, place)))
-    }
-
     fn listen_at(&self, place: Option<&Place>) -> Result<SocketAddr> {
         if let Some(listen) = self.listen {
-            return Ok(listen);
+            return Ok(bindable(listen));
         }
         let known = place.and_then(|place| place.known(place.node));
         let address = known.map_or(LISTEN, |node| node.address.as_str());
@@ -332,6 +336,8 @@ fn report_changes(path: &Path) -> Option<Loader<()>> {
 /// # Errors
 /// When the node can't be opened.
 pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) -> Result<Exit> {
+    let watched = args.policy.iter().cloned().chain(args.kafka.users_file().map(Path::to_owned));
+    let watched = watched.map(|path| (path.clone(), FileVersions::of([&path]))).collect();
     let gateway = args.kafka.options()?;
     if gateway.is_none() && args.kafka.users_file().is_some() && args.policy.is_none() {
         return Err(Failure::usage("kafka_users: --kafka-users needs --kafka or --policy").into());
@@ -342,7 +348,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output, hangups: Option<Hangups>) ->
     if args.verify && log.is_dir() && !is_sound(&log)? {
         return Ok(Exit::Corrupt);
     }
-    let config = block_on(args.node_config(gateway, access, reload, output))?;
+    let config = block_on(args.node_config(gateway, access, reload, watched, output))?;
     if config.access.is_none() {
         warn_if_open(
             config.listen,

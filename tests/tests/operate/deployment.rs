@@ -52,6 +52,12 @@ impl Deployment {
         Process::spawn(&[&["--config", &config], options].concat(), &[])
     }
 
+    /// Null while the node does not respond.
+    pub(crate) fn status(&self, address: &str) -> Value {
+        let ended = self.cli(&["status", "--connect", address]);
+        serde_json::from_str(&ended.stdout).unwrap_or_default()
+    }
+
     /// Connects as the client in `clients/NAME`, or without a certificate.
     pub(crate) fn tcp(&self, address: &str, client: Option<&str>) -> impl Read + Write + use<> {
         let client = client.map(|name| PathBuf::from(self.path(&format!("clients/{name}"))));

@@ -45,7 +45,7 @@ fn install(from: &Deployment, to: &Deployment, node: &str, files: &[&str]) {
     }
 }
 
-async fn connect(deployment: &Deployment) -> Client {
+pub(crate) async fn connect(deployment: &Deployment) -> Client {
     let location = Location { directory: Some(deployment.path("").into()), ..Location::default() };
     location.connect(HANG, |_| {}).await.unwrap()
 }
@@ -66,7 +66,7 @@ pub(crate) fn exchange(stream: &mut (impl Read + Write), frame: &[u8]) -> io::Re
 pub(crate) const API_VERSIONS: &[u8] = b"\0\x12\0\0\0\0\0\x01\xff\xff";
 
 /// SaslHandshake v0, then the bare token of PLAIN.
-fn log_in<S: Read + Write>(mut stream: S, user: &str) -> io::Result<S> {
+pub(crate) fn log_in<S: Read + Write>(mut stream: S, user: &str) -> io::Result<S> {
     exchange(&mut stream, b"\0\x11\0\0\0\0\0\x01\xff\xff\0\x05PLAIN")?;
     exchange(&mut stream, format!("\0{user}\0password").as_bytes())?;
     Ok(stream)

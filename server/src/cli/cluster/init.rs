@@ -12,8 +12,9 @@ use common::transport;
 use serde_json::json;
 
 use crate::cli::deployment::{
-    self, Authority, CLIENT_CA_FILE, CONFIG_FILE, Files, LifetimeArgs, NODE_CA_FILE, NodeArgs,
-    NodePlan, NodeSpec, POLICY_FILE, REGISTER_FILES, setting,
+    self, Authority, CLIENT_CA_FILE, CLIENT_CERTIFICATE_FILE, CONFIG_FILE, Existing, Files,
+    LifetimeArgs, NODE_CA_FILE, NodeArgs, NodePlan, NodeSpec, POLICY_FILE, REGISTER_FILES, issued,
+    setting,
 };
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Output;
@@ -24,7 +25,7 @@ const REPLICATION: usize = 3;
 const ADMIN: &str = "admin";
 const POLICY: &str = "\
 # Who may do what. A principal is the name of a client certificate, or a SASL user.
-# After a change, copy this file to every node and send the node SIGHUP.
+# After a change, copy this file to every node.
 
 [principals.admin]
 cluster_admin = true
@@ -86,15 +87,21 @@ pub(super) fn run(args: &InitArgs, output: Output) -> Result<Exit> {
     let client_ca = Authority::create("Millrace client CA", CLIENT_CA_FILE, &mut files)?;
     let (days, admin) = (args.lifetime.days, deployment::client_directory(ADMIN));
     let trusted = files.contents(NODE_CA_FILE).context("the CA was just created")?;
-    let admin_files = deployment::client_files(ADMIN, &definition, trusted, &client_ca, days)?;
+    let addresses = deployment::addresses(&definition, &[]);
+    let admin_files = deployment::client_files(ADMIN, &addresses, trusted, &client_ca, days)?;
     files.add_directory(&admin, admin_files);
-    files.add(CLIENT_FILE, deployment::client_file(&definition, &admin));
+    files.add(CLIENT_FILE, deployment::client_file(&addresses, &admin));
     let plans: Vec<NodePlan> = definition.nodes.iter().map(NodePlan::defined).collect();
     for plan in &plans {
-        let node_files = plan.files(&definition, &files, &args.node, &node_ca, days)?;
+        let node_files =
+            plan.files(&definition, &files, &args.node, &Existing::default(), &node_ca, days)?;
         files.add_directory(&plan.directory(), node_files);
     }
     files.create(&args.dir, "choose another --dir")?;
+    let certificates = plans.iter().map(|plan| plan.directory().join(NodePlan::CERTIFICATE_FILE));
+    for file in certificates.chain([admin.join(CLIENT_CERTIFICATE_FILE)]) {
+        issued::record(&args.dir, &args.dir.join(file))?;
+    }
     report(args, &plans, &admin, output)?;
     Ok(Exit::Done)
 }
@@ -140,8 +147,10 @@ impl InitArgs {
             )
         } else if is_file && has_credentials {
             "register_url: a file register takes no password or TLS options".to_owned()
-        } else if Path::new(&self.node.data_dir).is_absolute() && hosts.len() < self.nodes.len() {
-            let directory = &self.node.data_dir;
+        } else if let Some(directory) = &self.node.data_dir
+            && Path::new(directory).is_absolute()
+            && hosts.len() < self.nodes.len()
+        {
             format!("cluster_conflict: nodes on one host cannot share --data-dir ({directory:?})")
         } else {
             return Ok(());

@@ -23,8 +23,8 @@ const SERIAL_BYTES: usize = 16;
 
 /// Whom a certificate identifies.
 pub(in crate::cli) enum Subject<'a> {
-    /// Peers verify `tls_name`, and clients verify `host`.
-    Node { tls_name: &'a str, host: &'a str },
+    /// Peers verify `tls_name`, and clients verify `host` or one of `extra_names`.
+    Node { tls_name: &'a str, host: &'a str, extra_names: &'a [String] },
     /// A principal of the policy.
     Client(&'a str),
 }
@@ -73,8 +73,9 @@ impl Authority {
     ) -> Result<String> {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let (name, mut names, usages) = match *subject {
-            Subject::Node { tls_name, host } => {
-                (tls_name, vec![tls_name.to_owned(), host.to_owned()], vec![ServerAuth, ClientAuth])
+            Subject::Node { tls_name, host, extra_names } => {
+                let names = [&[tls_name.to_owned(), host.to_owned()], extra_names].concat();
+                (tls_name, names, vec![ServerAuth, ClientAuth])
             }
             Subject::Client(name) => (name, Vec::new(), vec![ClientAuth]),
         };

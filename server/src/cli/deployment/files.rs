@@ -63,6 +63,13 @@ pub(in crate::cli) fn setting(key: &str, value: impl Into<toml::Value>) -> Strin
     format!("{key} = {}\n", value.into())
 }
 
+/// Replaces a file atomically.
+pub(in crate::cli) fn replace(path: &Path, text: &str) -> Result<()> {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let (folder, name) = path.parent().zip(name).context("the path has no file name")?;
+    millrace_host::small_file::replace(folder, name, text.as_bytes())
+}
+
 fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(parent)?;

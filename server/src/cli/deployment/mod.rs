@@ -4,6 +4,7 @@
 //!  DIR/cluster.toml, policy.toml    the originals; each node has a copy
 //!  DIR/millrace-client.toml         makes `--dir DIR` connect as the admin
 //!  DIR/tls/                         the nodes' CA and the clients' CA, with their keys
+//!  DIR/issued/                      a copy of each unexpired certificate
 //!  DIR/register/                    the register's password and certificates, if any
 //!  DIR/clients/NAME/                all that one client needs
 //!  DIR/node-ID/, join-HOST-PORT/    all that one node needs
@@ -12,7 +13,9 @@
 //! Nodes verify each other against their own CA only, so no client certificate can act as a node.
 
 mod authority;
+mod existing;
 mod files;
+pub(super) mod issued;
 mod node;
 mod revoke;
 
@@ -24,9 +27,10 @@ use cli_support::layout::CLIENT_FILE;
 use rcgen::KeyPair;
 
 pub(super) use self::authority::{Authority, Subject};
-pub(super) use self::files::{Files, setting};
+pub(super) use self::existing::{Existing, tell_clients};
+pub(super) use self::files::{Files, replace, setting};
 pub(super) use self::node::{CONFIG_FILE, NodeArgs, NodePlan, NodeSpec, tls_name};
-pub(super) use self::revoke::revoke;
+pub(super) use self::revoke::{Revoked, revoke_file, revoke_principal};
 use crate::definition::Definition;
 
 pub(super) const POLICY_FILE: &str = "policy.toml";
@@ -64,13 +68,13 @@ pub(super) fn key_file(certificate: impl AsRef<Path>) -> PathBuf {
 /// The contents of a client's directory.
 pub(super) fn client_files(
     name: &str,
-    definition: &Definition,
+    addresses: &[&str],
     node_ca: &[u8],
     authority: &Authority,
     days: u16,
 ) -> Result<Files> {
     let (mut files, key) = (Files::default(), KeyPair::generate()?);
-    files.add(CLIENT_FILE, client_file(definition, Path::new("")));
+    files.add(CLIENT_FILE, client_file(addresses, Path::new("")));
     files.add("ca.pem", node_ca);
     files.add(CLIENT_CERTIFICATE_FILE, authority.sign(&Subject::Client(name), &key, days)?);
     files.add_secret(key_file(CLIENT_CERTIFICATE_FILE), key.serialize_pem());
@@ -78,10 +82,10 @@ pub(super) fn client_files(
 }
 
 /// A `millrace-client.toml` for the certificates in `directory`.
-pub(super) fn client_file(definition: &Definition, directory: &Path) -> String {
+pub(super) fn client_file(addresses: &[&str], directory: &Path) -> String {
     let path = |file: &Path| directory.join(file).display().to_string();
     [
-        setting("connect", addresses(definition)),
+        setting("connect", addresses.to_vec()),
         setting("tls_ca", path(Path::new("ca.pem"))),
         setting("tls_cert", path(Path::new(CLIENT_CERTIFICATE_FILE))),
         setting("tls_key", path(&key_file(CLIENT_CERTIFICATE_FILE))),
@@ -89,6 +93,7 @@ pub(super) fn client_file(definition: &Definition, directory: &Path) -> String {
     .concat()
 }
 
-fn addresses(definition: &Definition) -> Vec<&str> {
-    definition.nodes.iter().map(|node| node.address.as_str()).collect()
+/// Those of the cluster file, and then `joined`.
+pub(super) fn addresses<'a>(definition: &'a Definition, joined: &'a [String]) -> Vec<&'a str> {
+    definition.nodes.iter().map(|node| &node.address).chain(joined).map(String::as_str).collect()
 }

@@ -1,52 +1,101 @@
-//! Adds a certificate to the revocation list in its CA's file.
+//! Adds certificates to the revocation list in their CA's file.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cli_support::toml_file;
-use common::transport::tls;
-use millrace_host::small_file;
 use rcgen::{RevokedCertParams, SerialNumber};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
-use x509_cert::Certificate;
+use x509_cert::TbsCertificate;
 use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 use x509_cert::name::Name;
 
-use super::{Authority, CLIENT_CA_FILE, NODE_CA_FILE};
+use super::{
+    Authority, CLIENT_CA_FILE, CLIENT_CERTIFICATE_FILE, NODE_CA_FILE, client_directory, issued,
+    replace,
+};
 
 const LIST_BEGIN: &str = "-----BEGIN X509 CRL-----";
 const LIST_END: &str = "-----END X509 CRL-----";
 
-/// Returns the CA file that has changed, and how many certificates its list has now.
-pub(in crate::cli) fn revoke(directory: &Path, certificate: &Path) -> Result<(PathBuf, usize)> {
-    let first = |path: &Path| {
-        anyhow::Ok(Certificate::from_der(&tls::certificates(path)?[0])?.tbs_certificate)
-    };
-    let (revoked, mut issuer) = (first(certificate)?, None);
-    let key_id = revoked.get::<AuthorityKeyIdentifier>()?.and_then(|(_, id)| id.key_identifier);
-    for path in [CLIENT_CA_FILE, NODE_CA_FILE].map(|file| directory.join(file)) {
-        if first(&path)?.get::<SubjectKeyIdentifier>()?.is_some_and(|(_, id)| Some(id.0) == key_id)
-        {
-            issuer = Some(path);
+pub(in crate::cli) struct Revoked {
+    /// The file that has changed.
+    pub(in crate::cli) ca: PathBuf,
+    /// How many certificates its list has now.
+    pub(in crate::cli) count: usize,
+    /// What may still be valid.
+    pub(in crate::cli) warning: Option<String>,
+}
+
+/// Revokes a certificate, and the earlier ones for its key.
+pub(in crate::cli) fn revoke_file(directory: &Path, file: &Path) -> Result<Revoked> {
+    let given = issued::parse(file)?;
+    let mut issuer = None;
+    for ca in [CLIENT_CA_FILE, NODE_CA_FILE].map(|file| directory.join(file)) {
+        if has_issued(&issued::parse(&ca)?, &given) {
+            issuer = Some(ca);
         }
     }
-    let path = issuer.with_context(|| {
-        format!("no CA in {} has issued {}", directory.display(), certificate.display())
+    let ca = issuer.with_context(|| {
+        format!("no CA in {} has issued {}", directory.display(), file.display())
     })?;
-    let (rest, mut entries) = take_entries(&toml_file::read(&path)?, &revoked.issuer)?;
-    entries.push(entry(revoked.serial_number.as_bytes(), OffsetDateTime::now_utc()));
+    let known = issued::list(directory, &given.subject.to_string())?;
+    let earlier = &known[..known.iter().position(|copy| *copy == given).unwrap_or(0)];
+    let has_key =
+        |copy: &&TbsCertificate| copy.subject_public_key_info == given.subject_public_key_info;
+    revoke(ca, earlier.iter().filter(has_key).chain([&given]).collect(), &known)
+}
+
+/// Revokes all certificates of a client.
+pub(in crate::cli) fn revoke_principal(directory: &Path, name: &str) -> Result<Revoked> {
+    let known = issued::list(directory, &format!("CN={name}"))?;
+    let current = directory.join(client_directory(name)).join(CLIENT_CERTIFICATE_FILE);
+    let current = current.exists().then(|| issued::parse(&current)).transpose()?;
+    revoke(directory.join(CLIENT_CA_FILE), known.iter().chain(&current).collect(), &known)
+}
+
+/// `known` are the recorded certificates of the same subject.
+fn revoke(
+    ca: PathBuf,
+    mut chosen: Vec<&TbsCertificate>,
+    known: &[TbsCertificate],
+) -> Result<Revoked> {
+    let authority = issued::parse(&ca)?;
+    chosen.retain(|certificate| has_issued(&authority, certificate));
+    let first = chosen
+        .first()
+        .with_context(|| format!("{} has issued no such certificate", ca.display()))?;
+    let (rest, mut entries) = take_entries(&toml_file::read(&ca)?, &first.issuer)?;
+    entries.extend(
+        chosen.iter().map(|new| entry(new.serial_number.as_bytes(), OffsetDateTime::now_utc())),
+    );
     entries.sort_by_key(|entry| entry.serial_number.to_bytes());
     entries.dedup_by_key(|entry| entry.serial_number.to_bytes());
+    let is_listed = |copy: &TbsCertificate| {
+        entries.iter().any(|entry| entry.serial_number.as_ref() == copy.serial_number.as_bytes())
+    };
+    let subject = &first.subject;
+    let warning = match known.iter().filter(|copy| !is_listed(copy)).count() {
+        _ if known.is_empty() => {
+            Some(format!("earlier certificates of {subject} were not recorded; any stay valid"))
+        }
+        0 => None,
+        count => Some(format!("other certificates of {subject} are not revoked: {count}")),
+    };
     let count = entries.len();
-    let text = format!("{}\n{}", rest.trim_end(), Authority::open(&path)?.sign_list(entries)?);
-    let name = path.file_name().and_then(|name| name.to_str());
-    let (folder, name) = path.parent().zip(name).expect("both CA files are in a folder");
-    small_file::replace(folder, name, text.as_bytes())?;
-    Ok((path, count))
+    replace(&ca, &format!("{}\n{}", rest.trim_end(), Authority::open(&ca)?.sign_list(entries)?))?;
+    Ok(Revoked { ca, count, warning })
+}
+
+fn has_issued(ca: &TbsCertificate, certificate: &TbsCertificate) -> bool {
+    match (ca.get::<SubjectKeyIdentifier>(), certificate.get::<AuthorityKeyIdentifier>()) {
+        (Ok(Some((_, own))), Ok(Some((_, named)))) => Some(own.0) == named.key_identifier,
+        _ => false,
+    }
 }
 
 /// A CA file without the lists of `issuer`, and their entries.

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kafka_listener::Users;
 use millrace_host::access::read_users;
 
 use crate::cli::exit::Failure;
+use crate::cli::serve::bindable;
 use crate::host::{GatewayOptions, Loader};
 
 /// Of a node that is not part of a cluster.
@@ -41,18 +42,33 @@ pub(crate) struct KafkaArgs {
     /// log in to --api and --http.
     #[arg(long, value_name = "FILE")]
     kafka_users: Option<PathBuf>,
+    /// What a Kafka client needs if there are --kafka-users and --tls-client-ca.
+    #[arg(long, value_enum, default_value = "both")]
+    kafka_auth: KafkaAuth,
     /// Allows --kafka beyond loopback without TLS or authentication.
     #[arg(long, requires = "kafka")]
     kafka_insecure: bool,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum KafkaAuth {
+    /// A password and a client certificate.
+    Both,
+    /// A password or a client certificate.
+    Either,
+}
+
 impl KafkaArgs {
+    pub(crate) const fn takes_either(&self) -> bool {
+        matches!(self.kafka_auth, KafkaAuth::Either)
+    }
+
     pub(crate) fn users_file(&self) -> Option<&Path> {
         self.kafka_users.as_deref()
     }
 
     pub(crate) fn options(&self) -> Result<Option<GatewayOptions>> {
-        let Some(listen) = self.kafka else { return Ok(None) };
+        let Some(listen) = self.kafka.map(bindable) else { return Ok(None) };
         if listen.ip().is_unspecified() && self.kafka_advertise.is_none() {
             let what =
                 format!("kafka_address: clients cannot connect to {listen}; add --kafka-advertise");

@@ -21,7 +21,7 @@ pub(super) struct ApiArgs {
 impl ApiArgs {
     pub(super) fn options(&self) -> Option<ApiOptions> {
         Some(ApiOptions {
-            listen: self.api?,
+            listen: super::bindable(self.api?),
             uses_tls: self.api_tls,
             allows_insecure: self.api_insecure,
         })

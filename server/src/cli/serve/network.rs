@@ -1,5 +1,7 @@
 //! The options of `millrace serve` for transports and connections.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use common::transport::Transport;
@@ -39,4 +41,12 @@ impl NetworkArgs {
             connections_max: self.connections_max as usize,
         }
     }
+}
+
+/// `[::]` stands for all addresses, so it becomes `0.0.0.0` on a host without IPv6.
+pub(in crate::cli) fn bindable(mut listen: SocketAddr) -> SocketAddr {
+    if listen.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((listen.ip(), 0)).is_err() {
+        listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+    listen
 }

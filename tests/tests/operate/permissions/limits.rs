@@ -148,6 +148,15 @@ fn a_reader_over_its_rate_is_held_back_on_every_protocol() {
 }
 
 #[test]
+fn a_fetch_takes_only_its_share_of_the_rate() {
+    let rig = start("read_bytes_per_second = '80kB'");
+    let records = vec![Record::append(vec![7; 1000]); 500];
+    rig.kafka("other").produce("t", batch(&records, None)).unwrap();
+    let bytes = rig.kafka("app").fetch("t", 0).records.unwrap().len();
+    assert!((1000..=11_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn a_native_client_that_waits_for_its_responses_is_slowed_without_refusals() {
     let rig = start("write_bytes_per_second = '20kB', read_bytes_per_second = '20kB'");
     run(async {
