@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use common::internal::CatalogSnapshot;
+use common::register::{RegisterAnswer, RegisterOutcome};
 use common::wire::Envelope;
 use common::{
     Endpoint, Epoch, Incarnation, Knobs, Message, NodeId, Peer, Prng, Role, Time, Timer, WallTime,
@@ -17,6 +18,7 @@ use sequencer::leader::Topology;
 use crate::archive::Reads;
 use crate::ledger_model::{LedgerModel, LedgerServer};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
+use crate::register::PROBE;
 pub use crate::released::cluster::{Cluster, Member};
 use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
@@ -55,6 +57,8 @@ pub(crate) struct Spawner {
     writers: u64,
     shared: SharedHandle,
     may_grow: bool,
+    /// Whether they have the cluster file.
+    pub(crate) joined_nodes_lead: bool,
     catalog_files: BTreeMap<NodeId, CatalogFile>,
     ledger: Option<Arc<Mutex<LedgerModel>>>,
 }
@@ -69,7 +73,16 @@ impl Spawner {
         shared: SharedHandle,
     ) -> Self {
         let catalog_files = BTreeMap::new();
-        Self { topology, knobs, writers, shared, may_grow: false, catalog_files, ledger: None }
+        Self {
+            topology,
+            knobs,
+            writers,
+            shared,
+            may_grow: false,
+            joined_nodes_lead: false,
+            catalog_files,
+            ledger: None,
+        }
     }
 
     /// The same, whose only node may get company.
@@ -86,8 +99,11 @@ impl Spawn for Spawner {
         if me.node.0 >= FIRST_CLIENT {
             return RunProcess::Client(Actor::new(me, &self.shared, self.writers, rng));
         }
-        let may_lead = self.topology.candidates.contains(&me.node);
-        let node = Node::new(me, may_lead.then(|| self.topology.clone()));
+        let mut topology = self.topology.clone();
+        if self.joined_nodes_lead && !topology.nodes().contains(&me.node) {
+            topology.candidates.push(me.node);
+        }
+        let node = Node::new(me, topology.candidates.contains(&me.node).then_some(topology));
         let is_standalone = self.topology.nodes().len() == 1 && !self.may_grow;
         let node = match is_standalone {
             true => node,
@@ -154,6 +170,11 @@ impl NodeProcess {
         Self { node, knobs, out: Vec::new(), jobs: Vec::new(), catalog_file: None, ledger: None }
     }
 
+    /// As if the node had just seen a commit, which is the most that it can report.
+    pub(crate) fn status(&self) -> status::Status {
+        node::Readiness::default().status(&self.node, Time(u64::MAX), &self.knobs)
+    }
+
     /// What the log server would answer at once. The node itself is not changed.
     pub(crate) fn ask_log_server(&self, from: Endpoint, message: Message) -> Option<Message> {
         let (mut node, mut rng, mut out) = (self.node.clone(), Prng::new(0), Vec::new());
@@ -215,6 +236,12 @@ impl NodeProcess {
                 step_node(node, &mut s, NodeInput::Timer(node::TimerKey { role, epoch, timer }));
             }
             Input::Disk(completion) => step_node(node, &mut s, NodeInput::Disk(completion)),
+            Input::Register(RegisterAnswer {
+                id: PROBE,
+                outcome: RegisterOutcome::Value(_, value),
+            }) => {
+                step_node(node, &mut s, NodeInput::RegisterProbe(value.into()));
+            }
             Input::Register(answer) => step_node(node, &mut s, NodeInput::Register(answer)),
             Input::DialFailed(dead) => {
                 let peer = Peer { node: dead, incarnation: Incarnation::MAX };

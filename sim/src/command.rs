@@ -17,7 +17,8 @@ use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
 use sim::run::{
-    Options, Outcome, run, run_archive, run_kafka, run_liveness, run_old_rebuild, run_tables,
+    Options, Outcome, run, run_archive, run_kafka, run_liveness, run_old_rebuild, run_operations,
+    run_tables,
 };
 
 /// The exit code when a seed has failed.
@@ -112,6 +113,7 @@ enum Mode {
     Liveness,
     Archive,
     OldRebuild,
+    Operations,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -132,6 +134,9 @@ struct ModeArgs {
     /// End with the rebuild of a log that a leader of 0.2.0 has begun
     #[arg(long)]
     old_rebuild: bool,
+    /// Restart and replace nodes, and stop one whenever the status or readiness allows it
+    #[arg(long)]
+    operations: bool,
 }
 
 impl Mode {
@@ -142,6 +147,7 @@ impl Mode {
             ModeArgs { liveness: true, .. } => Self::Liveness,
             ModeArgs { archive: true, .. } => Self::Archive,
             ModeArgs { old_rebuild: true, .. } => Self::OldRebuild,
+            ModeArgs { operations: true, .. } => Self::Operations,
             _ => Self::Native,
         }
     }
@@ -154,6 +160,7 @@ impl Mode {
             Self::Liveness => " --liveness",
             Self::Archive => " --archive",
             Self::OldRebuild => " --old-rebuild",
+            Self::Operations => " --operations",
         }
     }
 
@@ -165,6 +172,7 @@ impl Mode {
             Self::Liveness => run_liveness(seed, options),
             Self::Archive => run_archive(seed, options),
             Self::OldRebuild => run_old_rebuild(seed, options),
+            Self::Operations => run_operations(seed, options),
         }
     }
 }

@@ -12,10 +12,13 @@ use common::register::{
     REGISTER_BYTES_MAX, RegisterAnswer, RegisterOp, RegisterOutcome, RegisterRequest,
     RegisterState, Revision,
 };
-use common::{NodeId, Peer, Prng};
+use common::{Epoch, NodeId, Peer, Prng};
 
 use crate::clock::Moment;
 use crate::random::delay_ns;
+
+/// The id of a response to the shell's periodic read.
+pub(crate) const PROBE: u64 = u64::MAX;
 
 /// How bad a register is.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -159,6 +162,15 @@ impl Register {
                 let bytes = value.len();
                 assert!(bytes <= REGISTER_BYTES_MAX, "{bytes} bytes are over {REGISTER_BYTES_MAX}");
                 self.revision = Revision(self.revision.0 + 1);
+                if self.is_rolled_back {
+                    let [old, new, newest] =
+                        [&self.value, &value, &self.replicated].map(generation);
+                    assert!(
+                        new == old || new >= newest,
+                        "I33: {new:?} is written back after {newest:?}"
+                    );
+                    self.is_rolled_back = new != newest;
+                }
                 if !self.is_rolled_back && (answered || !self.has_lagging_standby) {
                     self.replicated = value.clone();
                 }
@@ -172,6 +184,12 @@ impl Register {
             let answer = RegisterAnswer { id: request.id, outcome };
             out.push((back, Consultation::Answer { to: from, answer }));
         }
+    }
+
+    /// The value, if `node` reaches the register.
+    pub(crate) fn probe(&self, now: Moment, node: NodeId) -> Option<RegisterOutcome> {
+        let is_reached = now >= self.down_until && !self.cut_off.contains(&node);
+        is_reached.then(|| RegisterOutcome::Value(self.revision, self.value.clone()))
     }
 
     /// Nobody reaches the register before `until`.
@@ -236,6 +254,10 @@ impl Register {
     fn latency_ns(&mut self) -> u64 {
         delay_ns(&mut self.prng, self.profile.latency_ns, 20)
     }
+}
+
+fn generation(value: &Bytes) -> Option<Epoch> {
+    Some(RegisterState::decode(value).ok()?.generations.last()?.epoch)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod liveness;
 mod move_faults;
 mod old_rebuild;
 mod old_register;
+mod operations;
 mod quorums;
 mod reconfigure;
 #[cfg(test)]
@@ -46,6 +47,8 @@ pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
 #[doc(hidden)]
 pub use self::old_rebuild::run_old_rebuild;
+#[doc(hidden)]
+pub use self::operations::run_operations;
 pub use self::recorded::{Clients, run_recorded};
 use crate::atlas::Atlas;
 use crate::clock::{MS, Moment};
@@ -77,6 +80,8 @@ const STALL_CALM_MS: u64 = 1_500;
 /// An operator asks again after this long, and gives up after so many times.
 const ASK_AGAIN_MS: u64 = 100;
 const ASKS_MAX: u64 = 100;
+/// Nodes read the register this often.
+const PROBE_MS: u64 = 250;
 /// Whose number is nobody's.
 const OPERATOR: Peer = Peer { node: NodeId(FIRST_CLIENT - 1), incarnation: Incarnation(1) };
 /// The directory of the node that joins.
@@ -224,6 +229,7 @@ struct Run {
     /// What a wake-up number stands for.
     later: BTreeMap<u64, Turn>,
     next_turn: u64,
+    next_probe: Moment,
     /// Since when there are no faults, nor requests that one has slowed down.
     calm_since: Option<Moment>,
     /// Empty between events.
@@ -282,7 +288,9 @@ impl Run {
         }
         let topology = config.layout.topology();
         let cluster = Spawner::new(topology, config.knobs.clone(), config.writers, shared.clone());
-        let cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
+        let mut cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
+        cluster.joined_nodes_lead = config.layout.nodes > 1
+            && (config.rates.join_ms == 0 || !config.seed.is_multiple_of(4));
         let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
         if config.rates.register_failover_ms > 0 {
             world.register_mut().lag_standby();
@@ -317,6 +325,7 @@ impl Run {
             window: (Moment::ZERO, 0),
             later: BTreeMap::new(),
             next_turn: 0,
+            next_probe: Moment::ZERO,
             calm_since: None,
             happened: Vec::new(),
             marks: BTreeMap::new(),
@@ -436,6 +445,10 @@ impl Run {
         while self.world.step(until) {
             self.shared.borrow_mut().expiry.now = self.world.now();
             self.step_archive()?;
+            if self.world.now() >= self.next_probe {
+                self.next_probe = self.world.now().plus_ns(PROBE_MS * MS);
+                self.nodes.iter().for_each(|node| self.world.probe_register(*node));
+            }
             self.judge()?;
             for number in self.world.take_woken() {
                 if let Some(turn) = self.later.remove(&number) {
@@ -580,10 +593,17 @@ impl Run {
 
     /// Sends an operator's request to every leader candidate, and schedules the retry.
     fn ask_candidates(&mut self, request: &Message, retry: Turn) {
-        for candidate in (1..=self.config.layout.candidates).map(NodeId) {
-            self.world.tell(candidate, OPERATOR.endpoint(Role::Client), request.clone());
-        }
+        self.tell_candidates(request);
         self.at(self.world.now().plus_ns(ASK_AGAIN_MS * MS), retry);
+    }
+
+    fn tell_candidates(&mut self, request: &Message) {
+        let layout = &self.config.layout;
+        for node in
+            self.nodes.iter().filter(|node| node.0 <= layout.candidates || node.0 > layout.nodes)
+        {
+            self.world.tell(*node, OPERATOR.endpoint(Role::Client), request.clone());
+        }
     }
 
     /// Ends all faults; what has to be done later is done now.

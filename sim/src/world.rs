@@ -248,6 +248,14 @@ impl<S: Spawn> World<S> {
         &mut self.register
     }
 
+    /// The periodic read of a node's shell.
+    pub(crate) fn probe_register(&mut self, node: NodeId) {
+        if let Some((me, outcome)) = self.live(node).zip(self.register.probe(self.now, node)) {
+            let answer = common::register::RegisterAnswer { id: crate::register::PROBE, outcome };
+            self.give(me, Input::Register(answer));
+        }
+    }
+
     /// A node's own disk, for oracles.
     pub fn disk(&self, node: NodeId) -> &Disk {
         let host = self.host(node);

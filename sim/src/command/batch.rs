@@ -228,6 +228,12 @@ fn run_all(
             Mode::Tables => &TABLE_COUNTS,
             Mode::Archive => &ARCHIVE_COUNTS,
             Mode::OldRebuild => &["configure.old_rebuild"],
+            Mode::Operations => &[
+                "noticed.register_repaired",
+                "operations.joined_emptied",
+                "operations.joined_leader_lost",
+                "operations.lost_while_impaired",
+            ],
         };
         let is_hit =
             |name: &str| summary.faults.contains_key(name) || summary.marks.contains_key(name);

@@ -20,6 +20,7 @@ pub(super) fn draw(
         Mode::Liveness => Clients::Liveness,
         Mode::Archive => Clients::Archive,
         Mode::OldRebuild => Clients::OldRebuild,
+        Mode::Operations => Clients::Operations,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

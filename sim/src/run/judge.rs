@@ -178,6 +178,9 @@ impl Run {
                 damage::judge_note(from, note, condition)?;
                 self.count("noticed.corrupt_block");
             }
+            Note::Warning { code: "register_repaired", .. } => {
+                self.count("noticed.register_repaired")
+            }
             Note::Mended { stream, version, .. } => {
                 self.block_repaired_at.insert(node, self.world.now());
                 let disk = self.world.disk(node);

@@ -15,7 +15,7 @@
 //! | `O20.majority` | the larger side of a partition keeps the log |
 //! | `O20.named` | below `min_replicas`, writers get `not_enough_replicas` |
 
-mod scenario;
+pub(super) mod scenario;
 
 use common::{Code, NodeId};
 

@@ -25,6 +25,8 @@ pub enum Clients {
     Archive,
     /// As in `sim run --old-rebuild`.
     OldRebuild,
+    /// As in `sim run --operations`.
+    Operations,
 }
 
 /// Runs a seed and records its timeline.
@@ -38,6 +40,7 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
         }),
         Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
         Clients::OldRebuild => super::old_rebuild::run_seed(seed, options, Some(recorder.clone())),
+        Clients::Operations => super::operations::run_seed(seed, options, Some(recorder.clone())),
         Clients::Archive => super::archive_mode::run_seed(seed, options, Some(&recorder)),
         #[cfg(feature = "kafka")]
         Clients::Kafka => run_async(seed, options, |run, tick, rng| {

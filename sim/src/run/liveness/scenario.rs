@@ -128,7 +128,7 @@ impl Scenario {
 }
 
 /// Three or five nodes on a good network, with small files and the default timeouts.
-fn config(seed: u64, prng: &mut Prng) -> Config {
+pub(in crate::run) fn config(seed: u64, prng: &mut Prng) -> Config {
     let nodes = *prng.pick(&[3, 3, 5]);
     let mut layout = Layout::spread(nodes, prng);
     let (log_count, replication) =
