@@ -97,16 +97,33 @@ public final class ClientBuilder {
         if (!usesTls) {
             return InsecureChannelCredentials.create();
         }
-        if (ca == null && certificate == null) {
-            return TlsChannelCredentials.create();
-        }
         try {
-            return new ReloadingTls(ca, certificate, certificate == null ? null : key).credentials();
+            return ca == null && certificate == null ? fixedTls() : reloadingTls();
         } catch (FileNotFoundException error) {
             throw badConfig("cannot read " + error.getMessage());
         } catch (IOException | GeneralSecurityException | RuntimeException error) {
             throw badConfig("cannot use the TLS files: " + error.getMessage());
         }
+    }
+
+    private ChannelCredentials reloadingTls() throws IOException, GeneralSecurityException {
+        try {
+            return new ReloadingTls(ca, certificate, certificate == null ? null : key).credentials();
+        } catch (NoClassDefFoundError withoutNetty) {
+            // The application has replaced gRPC's transport.
+            return fixedTls();
+        }
+    }
+
+    private ChannelCredentials fixedTls() throws IOException {
+        var tls = TlsChannelCredentials.newBuilder();
+        if (ca != null) {
+            tls.trustManager(ca.toFile());
+        }
+        if (certificate != null) {
+            tls.keyManager(certificate.toFile(), key.toFile());
+        }
+        return tls.build();
     }
 
     private static Duration checked(String name, Duration value) {
