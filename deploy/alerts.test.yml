@@ -223,3 +223,14 @@ tests:
           - {labels: '{alertname="MillraceCursorOverdue",severity="warning",job="millrace"}', value: 1}
           - {labels: '{alertname="MillraceConsumerAbandoned",severity="warning",job="millrace"}', value: 1}
           - {labels: '{alertname="MillraceKafkaGroupLagging",severity="warning",job="millrace",group="slow"}', value: 1}
+
+  - name: only a problem without an alert of its own is reported
+    interval: 1m
+    input_series:
+      - {series: 'millrace_cluster_problem{job="millrace",instance="a",code="disk_short"}', values: 1x20}
+      - {series: 'millrace_cluster_problem{job="millrace",instance="a",code="node_down"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="MillraceProblem",severity="warning",job="millrace",code="disk_short"}', value: 1}

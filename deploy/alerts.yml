@@ -125,7 +125,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Certificate {{ $labels.name }} of {{ $labels.instance }} has less than 14 days left."
-          description: "Replace its files and send SIGHUP to the node."
+          description: "Replace its files on the node."
 
       - alert: MillraceReloadFailed
         expr: millrace_reload_errors > 0
@@ -133,7 +133,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refused changed files and still uses the old ones."
-          description: "Fix the files in reload.errors of its status, and send SIGHUP again."
+          description: "Fix the files in reload.errors of its status."
+
+      - alert: MillraceProblem
+        expr: >-
+          max by (job, code)
+          (millrace_cluster_problem{code=~".*_short|.*_differs?|table_full|register_behind|single_candidate"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} reports {{ $labels.code }}."
+          description: "`millrace status` names the nodes and the action."
 
   - name: millrace-consumers
     rules:

@@ -73,3 +73,6 @@ seccompProfile:
 
 # Further options of `millrace serve`, such as --disk-budget=80GB.
 extraArgs: []
+
+# Allows an upgrade while a pod is not ready, for example to correct the setting that broke it.
+upgradeUnready: false

@@ -29,3 +29,9 @@
     {{- fail "an upgrade cannot change replicas, clusterName, clusterDomain or register.url" }}
   {{- end }}
 {{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+  {{- $ready := int (dig "status" "readyReplicas" 0 .) }}
+  {{- if and (lt $ready (int .spec.replicas)) (not $.Values.upgradeUnready) }}
+    {{- fail "a pod is not ready, so restarting another can stop commits; upgradeUnready=true overrides" }}
+  {{- end }}
+{{- end }}

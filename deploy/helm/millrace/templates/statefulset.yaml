@@ -11,8 +11,6 @@ spec:
   ordinals: {start: 1}
   # The first epoch needs all nodes. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # Outlasts the usual DNS cache, so that clients know a pod's new address before the next pod stops.
-  minReadySeconds: 30
   selector:
     matchLabels: {{ include "millrace.labels" . }}
   template:
@@ -84,6 +82,8 @@ spec:
           # All nodes fail this briefly during a failover.
           readinessProbe:
             httpGet: {scheme: HTTPS, port: https, path: /readyz}
+            # Outlasts the usual DNS cache, so that clients know the new address before the next pod stops.
+            initialDelaySeconds: 30
             timeoutSeconds: 3
             periodSeconds: 3
             failureThreshold: 3
