@@ -52,28 +52,30 @@ class Postgres:
         self.as_owner = as_owner
         self.server = self._start("postgres", data, self.port)
 
+    def start_standby(self, name: str, port: int) -> Server:
+        run(
+            *self.as_owner,
+            *(self.programs / "pg_basebackup", "--dbname", self.url, "--pgdata", name),
+            *("--write-recovery-conf", "--checkpoint=fast", "--create-slot", "--slot", name),
+            cwd=self.directory,
+            env={"PGPASSWORD": self.password},
+        )
+        return self._start(name, self.directory / name, port)
+
     def start_synchronous_standbys(self, count: int) -> list[Server]:
         """From now on, a commit waits until all of them have flushed it."""
-        standbys = []
-        for name in (f"standby_{number}" for number in range(count)):
-            run(
-                *self.as_owner,
-                *(self.programs / "pg_basebackup", "--dbname", self.url, "--pgdata", name),
-                *("--write-recovery-conf", "--checkpoint=fast", "--create-slot", "--slot", name),
-                cwd=self.directory,
-                env={"PGPASSWORD": self.password},
-            )
-            standbys.append(self._start(name, self.directory / name, free_port()))
+        standbys = [self.start_standby(f"standby_{number}", free_port()) for number in range(count)]
         self.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{count} (*)'")
         self.sql("SELECT pg_reload_conf()")
         query = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
         self.server.wait_until("synchronous standbys", lambda: int(self.sql(query)) == count)
         return standbys
 
-    def sql(self, statements: str) -> str:
+    def sql(self, statements: str, url: str | None = None) -> str:
         """Runs the statements in one transaction, and returns the rows."""
         psql = (self.programs / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align")
-        return run(*self.prefix, *psql, "--command", statements, self.url, env={"PGPASSWORD": self.password})
+        env = {"PGPASSWORD": self.password}
+        return run(*self.prefix, *psql, "--command", statements, url or self.url, env=env)
 
     def _start(self, name: str, data: Path, port: int) -> Server:
         server = Server(

@@ -1,0 +1,21 @@
+"""Routine operations from the manual lose and repeat nothing, with every feature on and under load.
+
+MILLRACE_OLD_BINARY names a prebuilt binary of the release that the drill upgrades from.
+"""
+
+from interop.drill.deployment import Deployment
+from interop.drill.programs import install_sdk, old_binary
+from interop.harness import Context, raise_open_file_limit
+from interop.millrace import binary
+
+RELEASE = "0.3.0"
+
+
+def check(context: Context) -> str:
+    old, new = old_binary(RELEASE), binary("dev")
+    install_sdk()
+    # Imported late, so that other checks run without the SDK.
+    from interop.drill.steps import Drill
+
+    raise_open_file_limit()
+    return Drill(Deployment(context, old), new).run()

@@ -1,0 +1,1 @@
+"""The cluster, operations and load of the `drill` check."""
