@@ -7,14 +7,15 @@
 //!  nobody answers, and DIR/member has a number for this card -----------> starts with what it knows
 //! ```
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
 use client::async_client::{Client, ConnectOptions};
 use common::joined::{DiskId, NodeCard};
-use common::message::ClusterView;
+use common::message::{ClusterView, NodeAddress};
+use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
 use common::{Code, Epoch, NodeId, transport};
 use millrace_host::member::{Card, Member, MemberLock, Standing};
@@ -24,9 +25,11 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::definition::Definition;
 use crate::host::Place;
+use crate::register::{Register, RegisterOptions};
 
 /// How long a node that has joined before waits for news of the cluster, when it starts.
 const REFRESH_PATIENCE: Duration = Duration::from_secs(2);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Looks at the cluster after it has joined, at most, until an epoch serves; and the pause between them.
 const VIEWS_MAX: u32 = 20;
 const VIEW_PAUSE: Duration = Duration::from_millis(100);
@@ -56,7 +59,7 @@ pub(crate) struct JoinArgs {
 }
 
 impl JoinArgs {
-    /// The node's place: the one that it has, or a new one.
+    /// The node's place: the one that it has, or a new one. With `candidate`, the node may lead.
     ///
     /// # Errors
     /// When the directory is another node's, the card is wrong, or the cluster says no or nothing.
@@ -65,6 +68,7 @@ impl JoinArgs {
         directory: PathBuf,
         listen: Option<std::net::SocketAddr>,
         identity: Identity,
+        candidate: Option<(&Definition, &RegisterOptions)>,
         output: Output,
     ) -> Result<Place> {
         let ca = self.tls_ca.clone().context("--tls-ca")?;
@@ -90,7 +94,12 @@ impl JoinArgs {
         };
         // The nodes of --join may all have been replaced since.
         options.known = known.iter().flat_map(Place::addresses).collect();
-        let asked = ask(self.join.clone(), options, card);
+        let (definition, register) = candidate.unzip();
+        let state = read_register(register, &directory).await?;
+        options.known.extend(state.iter().flat_map(joined_addresses));
+        let disk = card.disk;
+        let cluster = definition.map(|definition| definition.cluster.as_str());
+        let asked = ask(self.join.clone(), options, card, cluster);
         let asked = match &known {
             None => asked.await,
             Some(_) => match tokio::time::timeout(REFRESH_PATIENCE, asked).await {
@@ -98,27 +107,36 @@ impl JoinArgs {
                 Err(_) => Err(client::Error::new(Code::TimedOut, "nobody answers".to_owned())),
             },
         };
-        match (asked, known) {
-            (Ok((node, view)), _) => {
+        let place = match (asked, known) {
+            (Ok((node, view)), known) => {
+                if known.is_none()
+                    && let Some(state) = read_register(register, &directory).await?
+                    && !state.membership.joined.nodes().iter().any(|it| it.card.disk == disk)
+                {
+                    let what =
+                        "cluster_conflict: the cluster uses another register than --cluster names";
+                    return Err(Failure::usage(what).into());
+                }
                 // Persisted before it starts: the number is the register's, and this directory's.
                 member.take(&directory, standing(node, &view, &member))?;
                 output.say(&format!("{} has joined cluster {:?}", NodeId(node), view.cluster));
-                member.place(ca, &lock).context("the node has not joined")
+                member.place(ca, &lock).context("the node has not joined")?
             }
             (Err(error), Some(known)) if Exit::of(error.code()) == Exit::Unavailable => {
                 output.say(&format!(
                     "{error}: {} is starting with its stored membership",
                     known.node
                 ));
-                Ok(known)
+                known
             }
-            (Err(error), _) => Err(error.into()),
-        }
+            (Err(error), _) => return Err(error.into()),
+        };
+        Ok(definition.into_iter().try_fold(place, as_candidate)?)
     }
 }
 
 /// Makes a joined node a leader candidate of the cluster in `definition`.
-pub(super) fn as_candidate(place: Place, definition: &Definition) -> Result<Place, Failure> {
+fn as_candidate(place: Place, definition: &Definition) -> Result<Place, Failure> {
     if definition.cluster != place.cluster {
         return Err(Failure::usage(format!(
             "cluster_conflict: --cluster describes {:?}, but the node has joined {:?}",
@@ -131,15 +149,44 @@ pub(super) fn as_candidate(place: Place, definition: &Definition) -> Result<Plac
     Ok(Place { leads: Some(topology), checksum: Some(definition.checksum()), ..place })
 }
 
+/// `None` if the register does not respond in time, because a node can start without it.
+async fn read_register(
+    options: Option<&RegisterOptions>,
+    directory: &Path,
+) -> Result<Option<RegisterState>> {
+    let Some(options) = options else { return Ok(None) };
+    let mut register = Register::open(options, directory)?;
+    Ok(match tokio::time::timeout(REGISTER_TIMEOUT, register.apply(RegisterOp::Read)).await {
+        Ok(RegisterOutcome::Value(_, bytes)) => RegisterState::decode(&bytes).ok(),
+        _ => None,
+    })
+}
+
+fn joined_addresses(state: &RegisterState) -> impl Iterator<Item = NodeAddress> {
+    let members = &state.membership;
+    members.joined.nodes().iter().filter(|it| !members.removed.contains(&it.node)).map(|it| {
+        let NodeCard { address, label, tls_name, .. } = it.card.clone();
+        NodeAddress { node: it.node, address, label, tls_name }
+    })
+}
+
 /// The number that the register holds for the card, and how the cluster stands.
 async fn ask(
     nodes: Vec<String>,
     options: ConnectOptions,
     card: NodeCard,
+    cluster: Option<&str>,
 ) -> Result<(u64, ClusterView), client::Error> {
     let client = Client::connect(nodes, options)
         .await
         .map_err(|error| client::Error::new(Code::TimedOut, error.to_string()))?;
+    if let Some(expected) = cluster {
+        let found = client.cluster().await?.cluster;
+        if found != expected {
+            let what = format!("--cluster describes {expected:?}, but --join reaches {found:?}");
+            return Err(client::Error::new(Code::WrongCluster, what));
+        }
+    }
     let node = client.join(card).await?;
     let mut view = client.cluster().await?;
     for _ in 0..VIEWS_MAX {

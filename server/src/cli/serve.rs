@@ -30,7 +30,7 @@ use self::network::NetworkArgs;
 pub(super) use self::network::bindable;
 use super::connect::block_on;
 use super::exit::{Exit, Failure};
-use super::join::{self, JoinArgs};
+use super::join::JoinArgs;
 use super::kafka::KafkaArgs;
 use super::output::{Output, complain};
 use super::register::{EXAMPLES, RegisterArgs};
@@ -228,8 +228,9 @@ impl ServeArgs {
         };
         if let Some(tls) = tls.as_ref().filter(|_| joins) {
             let (directory, identity) = (self.dir.clone(), tls.identity.clone());
-            let joined = self.join.place(directory, self.listen, identity, output).await?;
-            place = Some(definition.iter().try_fold(joined, join::as_candidate)?);
+            let candidate = definition.as_ref().zip(register.as_ref());
+            place =
+                Some(self.join.place(directory, self.listen, identity, candidate, output).await?);
         }
         Ok(Config {
             directory: self.dir.clone(),

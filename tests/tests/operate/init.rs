@@ -152,7 +152,7 @@ fn a_mistake_is_refused_and_nothing_is_written_or_overwritten() {
 }
 
 #[test]
-fn the_registers_password_reaches_defined_nodes_only() {
+fn the_registers_password_reaches_nodes_but_not_clients() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     fs::write(path("password"), "secret\n").unwrap();
@@ -163,12 +163,16 @@ fn the_registers_password_reaches_defined_nodes_only() {
     let _ = millrace(&["certificate", "node", "[::1]:7070", "--dir", &blue]).with_code(0);
     let files =
         tree(blue.as_ref()).into_iter().filter(|(_, file)| *file == (b"secret\n".to_vec(), 0o600));
-    let expected = ["blue/node-1/register/password", "blue/register/password"]
-        .map(|name| PathBuf::from(path(name)));
+    let expected = [
+        "blue/join---1-7070/register/password",
+        "blue/node-1/register/password",
+        "blue/register/password",
+    ]
+    .map(|name| PathBuf::from(path(name)));
     assert_eq!(Vec::from_iter(files.map(|(path, _)| path)), expected);
     // `serve` accepts the file, and looks for the password where it was copied.
-    fs::remove_file(&expected[0]).unwrap();
+    fs::remove_file(&expected[1]).unwrap();
     let config = path("blue/node-1/millrace.toml");
     let said = millrace(&["serve", "--config", &config]).with_code(2).stderr;
-    assert!(said.contains(&format!("register_password: {}", expected[0].display())), "{said}");
+    assert!(said.contains(&format!("register_password: {}", expected[1].display())), "{said}");
 }

@@ -40,6 +40,28 @@ fn all_hosts_are_replaced_and_the_new_ones_survive_an_emptied_volume_and_a_full_
 }
 
 #[test]
+fn a_new_node_with_another_name_or_register_in_its_cluster_file_is_refused() {
+    let deployment = Deployment::init(3, &[]);
+    let _nodes = start(&deployment);
+    let address = unused_address();
+    let _ = deployment.cli(&["certificate", "node", &address]).with_code(0);
+    let path = |file| deployment.path(&format!("{}/{file}", directory(&address)));
+    let text = fs::read_to_string(path("cluster.toml")).unwrap();
+    for (right, wrong, code) in [
+        ("cluster = \"", "cluster = \"x", "wrong_cluster"),
+        ("/register\"", "/other\"", "cluster_conflict"),
+    ] {
+        assert!(text.contains(right), "{text}");
+        fs::write(path("cluster.toml"), text.replace(right, wrong)).unwrap();
+        let node = deployment.serve(&directory(&address), &[]);
+        wait_until(|| node.stderr().contains(code));
+    }
+    fs::write(path("cluster.toml"), text).unwrap();
+    let _node = deployment.serve(&directory(&address), &[]);
+    wait_until(|| deployment.status(&address)["ready"] == true);
+}
+
+#[test]
 fn a_register_that_goes_back_is_repaired_before_the_next_failure() {
     let deployment = Deployment::init(3, &[]);
     let [first, second, third] = start(&deployment);

@@ -26,13 +26,13 @@ pub(crate) fn settings(given: &ArgMatches) -> Vec<String> {
     let mut found = Vec::new();
     let mut note = |setting: &str, why: &str| found.push(format!("{setting} has no effect: {why}"));
 
-    if has("join") {
+    if has("join") && !has("cluster") {
         let register = ["cluster_name", "register_password_file", "register_tls_ca"];
         let ids = register.into_iter().chain(["register_tls_cert", "register_tls_key"]);
         for id in ids.filter(|id| has(id)) {
             note(
                 &format!("--{}", id.replace('_', "-")),
-                "a node that joins does not use the register",
+                "a node that joins without --cluster does not use the register",
             );
         }
     } else if has("register_password_file") && std::env::var_os(PASSWORD_VARIABLE).is_some() {
