@@ -178,9 +178,6 @@ impl Connection {
             .ok_or_else(|| Error::new(Code::Unsupported, format!("there is no call {path:?}")))?;
         let writes = matches!(method, Method::Append | Method::Commit | Method::Transact);
         let reads = matches!(method, Method::Read | Method::ReadStream);
-        if writes {
-            check_rate(login.as_deref(), Direction::Write)?;
-        }
         if reads {
             check_rate(login.as_deref(), Direction::Read)?;
         } else if method == Method::Transact {
@@ -354,8 +351,7 @@ fn check_rate(login: Option<&dyn Login>, direction: Direction) -> Result<()> {
 /// Counts a message before it waits for the principal's rate, so that concurrent calls cannot all pass.
 async fn admit(login: Option<&dyn Login>, direction: Direction, message: &[u8]) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
-    let pause = login.pause_within(direction, DELAY_MAX).map_err(refused)?;
-    login.charge(direction, message.len() as u64);
+    let pause = login.admit(direction, message.len() as u64, DELAY_MAX).map_err(refused)?;
     if !pause.is_zero() {
         let refund = Refund { login, direction, bytes: message.len() as u64 };
         sleep(pause).await;

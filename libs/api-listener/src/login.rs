@@ -44,6 +44,14 @@ pub trait Login: api::Caller {
     /// The wait until the principal is within its byte rate, or a refusal if that exceeds `longest`.
     fn pause_within(&self, direction: Direction, longest: Duration) -> Result<Duration, Refusal>;
 
+    /// Counts a message and returns its wait, or refuses it.
+    fn admit(
+        &self,
+        direction: Direction,
+        bytes: u64,
+        longest: Duration,
+    ) -> Result<Duration, Refusal>;
+
     fn charge(&self, direction: Direction, bytes: u64);
 
     fn refund(&self, direction: Direction, bytes: u64);

@@ -102,6 +102,15 @@ impl api_listener::Login for Login {
         self.account.pause_within(direction, longest)
     }
 
+    fn admit(
+        &self,
+        direction: Direction,
+        bytes: u64,
+        longest: Duration,
+    ) -> Result<Duration, Refusal> {
+        self.account.admit(direction, bytes, longest)
+    }
+
     fn charge(&self, direction: Direction, bytes: u64) {
         self.account.charge(direction, bytes);
     }
@@ -135,7 +144,7 @@ impl api::Caller for Login {
     }
 
     fn count_stored(&self, bytes: usize) {
-        self.account.charge(Direction::Write, bytes as u64);
+        self.account.charge_stored(bytes as u64);
     }
 
     fn deny(&self, permission: Permission<'_>) -> Refusal {

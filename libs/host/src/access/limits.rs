@@ -77,6 +77,15 @@ impl Bucket {
         Duration::from_secs_f64((self.taken_bytes / rate - BURST_SECONDS).max(0.0))
     }
 
+    /// Takes the bytes unless that would overdraw it.
+    pub(super) fn try_take(&mut self, now: Instant, bytes: u64, rate: Option<u64>) -> bool {
+        let fits = self.take(now, bytes, rate).is_zero();
+        if !fits {
+            self.refund(bytes);
+        }
+        fits
+    }
+
     /// The total stays, because it is a counter in the metrics.
     pub(super) fn refund(&mut self, bytes: u64) {
         self.taken_bytes = (self.taken_bytes - bytes as f64).max(0.0);

@@ -14,6 +14,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MS: u32 = 100;
 /// A response gets at most this part of a second's bytes.
 const READS_PER_SECOND_MIN: u64 = 8;
+/// One part in this many of the write rate is reserved for small requests.
+const RESERVE_PARTS: u64 = 8;
 /// Principals in the status and in metrics.
 const REPORTED_MAX: usize = 1000;
 
@@ -34,6 +36,8 @@ pub(crate) struct Account {
 struct Usage {
     /// By [`Direction`].
     buckets: [Bucket; 2],
+    /// Admits small writes while a large one has overdrawn the rate. They count against both buckets.
+    reserve: Bucket,
     connections: Slots,
     pulls: Slots,
     /// Those who wait for a pull slot take it in turn.
@@ -128,16 +132,29 @@ impl Account {
         queue.lock_owned().await
     }
 
-    /// Counts bytes unless [`Account::pause_within`] refuses, and returns the pause from before.
+    /// Counts bytes unless it refuses them, and returns the pause from before.
     pub(crate) fn admit(
         &self,
         direction: Direction,
         bytes: u64,
         longest: Duration,
     ) -> Result<Duration, Refusal> {
-        let pause = self.pause_within(direction, longest)?;
+        let is_reserved =
+            matches!(direction, Direction::Write) && self.pause(direction) > longest && {
+                let rate = self.reserve_rate();
+                lock(&self.usage).reserve.try_take(Instant::now(), bytes, rate)
+            };
+        let pause = if is_reserved { longest } else { self.pause_within(direction, longest)? };
         self.charge(direction, bytes);
         Ok(pause)
+    }
+
+    /// Counts what an admitted request stores beyond its own size, so that it cannot pass as small again.
+    pub(crate) fn charge_stored(&self, bytes: u64) {
+        if !self.charge(Direction::Write, bytes).is_zero() {
+            let rate = self.reserve_rate();
+            lock(&self.usage).reserve.take(Instant::now(), bytes, rate);
+        }
     }
 
     pub(crate) fn refund(&self, direction: Direction, bytes: u64) {
@@ -186,6 +203,10 @@ impl Account {
 
     fn rate(&self, direction: Direction) -> Option<u64> {
         self.limits().rate(direction)
+    }
+
+    fn reserve_rate(&self) -> Option<u64> {
+        self.rate(Direction::Write).map(|rate| rate.div_ceil(RESERVE_PARTS))
     }
 
     fn limits(&self) -> Limits {

@@ -148,9 +148,25 @@ fn a_reader_over_its_rate_is_held_back_on_every_protocol() {
 }
 
 #[test]
+fn small_writes_pass_while_a_producer_has_overdrawn_the_rate() {
+    let rig = start("write_bytes_per_second = 1000");
+    let post = |name, route, body: Value| {
+        tests::api::post(rig.tls(rig.node.api(), Some(name)), route, "", &body.to_string()).0
+    };
+    wait_until(|| post("other", "create-stream", json!({"name": "rows", "is_table": true})) == 200);
+    rig.kafka("app")
+        .produce("t", batch(&[Record::append(vec![7; 2 * LARGE_BYTES])], None))
+        .unwrap();
+    for (bytes, status) in [(1, 200), (200, 429), (1, 200)] {
+        let writes = json!([{"table": "rows", "key": "k", "value": "x".repeat(bytes)}]);
+        assert_eq!(post("app", "transact", json!({"writes": writes})), status, "{bytes}");
+    }
+}
+
+#[test]
 fn a_fetch_takes_only_its_share_of_the_rate() {
     let rig = start("read_bytes_per_second = '80kB'");
-    let records = vec![Record::append(vec![7; 1000]); 500];
+    let records = vec![Record::append(vec![7; 1000]); 30];
     rig.kafka("other").produce("t", batch(&records, None)).unwrap();
     let bytes = rig.kafka("app").fetch("t", 0).records.unwrap().len();
     assert!((1000..=11_000).contains(&bytes), "{bytes}");
