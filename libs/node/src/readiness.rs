@@ -96,7 +96,7 @@ impl Readiness {
     }
 
     /// Like [`Readiness::verdict`], but a node is ready only once it can do its duties, or those of the
-    /// absent log server that it replaces. A rolling restart that waits for this takes no second replica away.
+    /// absent log server that it replaces. A rolling restart that waits for this stops no second replica.
     ///
     /// # Errors
     /// Why it is not ready.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A *card* describes a node: its disk, address and failure domain. A joined node is a standby. It runs roles
-//! whose configured node is unavailable, and may take over a placement slot. If it has the cluster file, it is
+//! whose configured node is unavailable, and may take over a placement slot. With the cluster file, it is
 //! also a leader candidate. The other candidates learn that from its heartbeats, beats and claims.
 
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};

@@ -87,7 +87,7 @@ impl Leader {
         if found < known {
             let detail = format!(
                 "the register is empty or out of date: its last generation is {found}, \
-                 and {known} or a later one was published; {REMEDY}"
+                 and {known} or a later one was published; if its URL is right, {REMEDY}"
             );
             return cx.halt("register_behind", detail);
         }

@@ -69,6 +69,7 @@ impl Leader {
             (Phase::Serving, _)
                 if is_checked && (generation < self.epoch || self.repair.is_write_open) =>
             {
+                self.repair.is_behind = true;
                 self.repair.ask(cx, RegisterOp::Read, Step::Reading);
             }
             (Phase::Following, Some(state))

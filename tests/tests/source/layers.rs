@@ -46,6 +46,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "audit",
             "api",
             "tables",
+            "status",
         ],
     ),
     ("cli-support", &["common", "client", "status"]),

@@ -54,11 +54,11 @@ fn tolerance_is_the_least_of_replicas_and_candidates_that_reach_the_register() {
     let one_leader =
         judged(|nodes| nodes[1..].iter_mut().for_each(|n| n["recovery"] = Value::Null));
     assert_eq!(one_leader, (Verdict::Healthy, 0, vec!["single_candidate"]));
-    for (cut_off, left) in [(1, 1), (2, 0), (3, 0)] {
+    for cut_off in 1..=3 {
         let found = judged(|nodes| {
             nodes[..cut_off].iter_mut().for_each(|n| n["register"]["state"] = json!("unreachable"));
         });
-        assert_eq!(found, (Verdict::Degraded, left, vec!["register_unreachable"]));
+        assert_eq!(found, (Verdict::Degraded, 0, vec!["register_unreachable"]));
     }
 }
 

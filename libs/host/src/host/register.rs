@@ -50,7 +50,7 @@ struct History {
     /// When `reach` became what it is.
     since: Option<Instant>,
     last_error: Option<Failed>,
-    /// The value of the last probe, until the loop takes it.
+    /// The value of the last probe, until the loop takes it or a request outdates it.
     probed: Option<Bytes>,
 }
 
@@ -151,8 +151,10 @@ async fn serve(
     probe: Option<Duration>,
     history: &Mutex<History>,
 ) {
-    let take = |outcome: &RegisterOutcome| {
-        history.lock().unwrap_or_else(PoisonError::into_inner).take(outcome);
+    let take = |outcome: &RegisterOutcome, probed| {
+        let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
+        history.take(outcome);
+        history.probed = probed;
     };
     loop {
         let request = tokio::select! {
@@ -160,16 +162,16 @@ async fn serve(
             request = asked.recv() => request,
             // A read that is dropped half-way has done nothing.
             outcome = look_after(&mut register, probe) => {
-                take(&outcome);
-                if let RegisterOutcome::Value(_, value) = outcome {
-                    history.lock().unwrap_or_else(PoisonError::into_inner).probed = Some(value);
+                match &outcome {
+                    RegisterOutcome::Value(_, value) => take(&outcome, Some(value.clone())),
+                    _ => take(&outcome, None),
                 }
                 continue;
             }
         };
         let Some(RegisterRequest { id, op }) = request else { return };
         let outcome = register.apply(op).await;
-        take(&outcome);
+        take(&outcome, None);
         if answered.send(RegisterAnswer { id, outcome }).await.is_err() {
             return;
         }

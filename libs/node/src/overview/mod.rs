@@ -78,7 +78,9 @@ impl Overview {
         let able = if is_behind { 0 } else { self.candidates().filter(is_able).count() };
         let leader_candidates = able.saturating_sub(1);
         let register = usize::from(able > 0 && self.own.cluster.is_some());
-        let nodes = log_servers.min(leader_candidates);
+        // The reports of the others may be from before the outage, and the register may return rolled back.
+        let is_register_known = self.candidates().all(reaches_register);
+        let nodes = if is_register_known { log_servers.min(leader_candidates) } else { 0 };
         Tolerance { nodes, log_servers, leader_candidates, register }
     }
 

@@ -127,7 +127,8 @@ impl Problems<'_> {
         let is_cause =
             !self.cluster.own.serving && cut_off.len() == self.cluster.candidates().count();
         let level = if is_cause { Level::Critical } else { Level::Warning };
-        let action = "Restore the register or the network to it. Every recovery needs it.";
+        let action =
+            "Check the register, the network to it and the credentials. Every recovery needs it.";
         self.add(level, "register_unreachable", what, action);
     }
 
@@ -306,7 +307,8 @@ impl Problems<'_> {
     fn check_leader(&mut self) {
         let Some((_, state)) = self.cluster.leader() else { return };
         for what in &state.members.seats_waiting {
-            let action = "Wait for the copy. If no standby is live, add one with `serve --join`.";
+            let action =
+                "Wait for the copy. If no live standby has room, add one with `serve --join`.";
             self.add(Level::Warning, "replacement_pending", what.clone(), action);
         }
         for node in &state.slow_log_servers {

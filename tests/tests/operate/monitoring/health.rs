@@ -131,7 +131,9 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     let has_proxy = |http: &str| get(http, "/metrics").body.contains("millrace_proxy_");
     wait_for_event(&cluster, &[1], &[r#"event="recovery_finished""#, r#"cause="start""#]);
 
-    cluster.start_joining(4);
+    let join = cluster.join_options(4);
+    let join = Vec::from_iter(join.iter().map(String::as_str));
+    cluster.start_with(4, &[&join, SMALL_FILES].concat());
     cluster.wait_until_serving(4);
     wait_for_event(&cluster, &[1], &[r#"event="node_joined" node="n4""#]);
     wait_for_health(&cluster, 4, "healthy", &["single_candidate"]);
@@ -151,7 +153,7 @@ fn membership_changes_are_logged_and_series_leave_with_their_roles() {
     wait_for_event(&cluster, &[1], &[r#"event="node_removed" node="n3""#]);
     cluster.kill(3);
     wait_for_event(&cluster, &[1], &["INFO", r#"event="node_lost" node="n3""#]);
-    wait_for_health(&cluster, 1, "healthy", &["min_replicas_unset", "single_candidate"]);
+    wait_for_health(&cluster, 1, "degraded", &["single_candidate", "min_replicas_unset"]);
     let metrics = get(&leader, "/metrics");
     assert_eq!(metrics.metric(r#"millrace_cluster_node_up{node="n3"}"#), None);
 }

@@ -218,9 +218,7 @@ impl Shell {
             self.peers.send(&request);
         }
         self.dial_due_watches(now);
-        if let Some(value) = self.register.as_ref().and_then(RegisterThread::take_probed) {
-            self.step(Input::RegisterProbe(value.into()));
-        }
+        self.take_register_probe();
         let is_waiting = self.disk.driver().is_waiting_for_space();
         self.step(Input::WaitingForSpace(is_waiting));
         if self.disk.take_measurement_due(now) {
@@ -423,6 +421,12 @@ impl Shell {
                 self.step(Input::CpuTime(Duration::from_micros(process::cpu_us())));
             }
             self.step(Input::Timer(key));
+        }
+    }
+
+    fn take_register_probe(&mut self) {
+        if let Some(value) = self.register.as_ref().and_then(RegisterThread::take_probed) {
+            self.step(Input::RegisterProbe(value.into()));
         }
     }
 

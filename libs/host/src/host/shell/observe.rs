@@ -34,6 +34,9 @@ impl Shell {
 
     /// The part of it that needs no other nodes, and not the times of all threads.
     fn local_report(&mut self) -> Status {
+        // In this order, a register counts as reachable only once its value was checked.
+        let register = self.register.as_ref().map(RegisterThread::report);
+        self.take_register_probe();
         self.await_proxy_jobs();
         let mut status = self.machine.report();
         status.space = node::internal::space(self.machine.node(), self.machine.knobs());
@@ -44,7 +47,7 @@ impl Shell {
         self.peers.report(&mut status);
         self.credentials.report(&mut status);
         self.services.all().for_each(|service| service.report(&mut status));
-        status.register = self.register.as_ref().map(RegisterThread::report);
+        status.register = register;
         status.cluster = self.mesh.as_ref().map(Mesh::report);
         self.monitor.report(&mut status);
         status.clock_ms = Some(clock_ms());
