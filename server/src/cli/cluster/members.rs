@@ -73,9 +73,10 @@ async fn wait_for_replacement(args: &MemberArgs, node: NodeId) -> Result<Vec<Str
         }
         if Instant::now() >= deadline {
             let waits = match seen {
-                Ok(seen) => {
-                    json!(seen.leadership().map(|leader| &leader.members.seats_waiting)).to_string()
-                }
+                Ok(seen) => seen.leadership().map_or_else(
+                    || "there is no leader".to_owned(),
+                    |leader| leader.members.seats_waiting.join("; "),
+                ),
                 Err(error) => format!("{error:#}"),
             };
             let what =

@@ -56,6 +56,7 @@ pub(in crate::cli) fn revoke_principal(directory: &Path, name: &str) -> Result<R
     let current = directory.join(client_directory(name)).join(CLIENT_CERTIFICATE_FILE);
     let current = current.exists().then(|| issued::parse(&current)).transpose()?;
     revoke(directory.join(CLIENT_CA_FILE), known.iter().chain(&current).collect(), &known)
+        .with_context(|| format!("cannot revoke the principal {name:?}"))
 }
 
 /// `known` are the recorded certificates of the same subject.
