@@ -5,6 +5,7 @@ mod fake;
 mod pulls;
 mod random;
 mod retention;
+mod retries;
 mod rows;
 mod scripted;
 mod shell;

@@ -12,11 +12,11 @@ use super::fake::Fake;
 use crate::session::{Answer, CallId, Committed, PullFrom};
 use crate::{Error, Transaction};
 
-const A: StreamId = StreamId(16);
+pub(super) const A: StreamId = StreamId(16);
 const B: StreamId = StreamId(17);
 const ID: IdempotencyId = IdempotencyId([7; 16]);
 
-fn line() -> Transaction {
+pub(super) fn line() -> Transaction {
     let mut transaction = Transaction::new();
     transaction.append(A, "x").append(B, "y");
     transaction
@@ -28,7 +28,7 @@ fn reading(fake: &mut Fake, key: &[u8]) -> Transaction {
     transaction
 }
 
-fn commit(fake: &mut Fake, call: u64, transaction: Transaction) {
+pub(super) fn commit(fake: &mut Fake, call: u64, transaction: Transaction) {
     fake.drive(|session, cx| session.commit(cx, CallId(call), transaction));
 }
 
@@ -39,11 +39,11 @@ fn committed(fake: &mut Fake, call: u64) -> Committed {
     }
 }
 
-fn error(fake: &mut Fake, call: u64) -> Error {
+pub(super) fn error(fake: &mut Fake, call: u64) -> Error {
     fake.answer(call).result.unwrap_err()
 }
 
-fn read_version(fake: &mut Fake) -> Version {
+pub(super) fn read_version(fake: &mut Fake) -> Version {
     fake.drive(|session, cx| session.read_version(cx, CallId(9999)));
     match fake.answer(9999).result {
         Ok(Answer::ReadVersion(version)) => version,
@@ -73,7 +73,7 @@ fn elsewhere_now(fake: &mut Fake, key: &[u8], id: Option<IdempotencyId>) -> Vers
     }
 }
 
-fn count(fake: &Fake, name: &str) -> usize {
+pub(super) fn count(fake: &Fake, name: &str) -> usize {
     fake.seen.iter().filter(|seen| **seen == name).count()
 }
 
@@ -631,43 +631,6 @@ fn a_lookup_fails_only_if_every_replica_is_damaged() {
     fake.damaged = (1..=3).map(NodeId).collect();
     fake.drive(|session, cx| session.find_place(cx, CallId(4), A, place));
     assert_eq!(error(&mut fake, 4).code(), Code::Corrupt);
-}
-
-#[test]
-fn a_trim_is_retried_while_a_replica_is_damaged() {
-    let mut fake = Fake::connected(16);
-    read_version(&mut fake);
-    fake.damaged = (1..=3).map(NodeId).collect();
-    fake.drive(|session, cx| session.trim(cx, CallId(1), A, Version(5)));
-    while count(&fake, "Trim") < 3 {
-        assert!(fake.done.is_empty(), "{:?}", fake.done);
-        fake.tick();
-    }
-    fake.damaged.clear();
-    assert!(matches!(fake.answer(1).result, Ok(Answer::Trimmed(_))));
-}
-
-#[test]
-fn a_trim_beside_a_replica_that_stays_damaged_can_be_repeated() {
-    let mut fake = Fake::connected(16);
-    read_version(&mut fake);
-    fake.damaged = (1..=3).map(NodeId).filter(|node| Fake::holds(*node, A)).take(1).collect();
-    fake.drive(|session, cx| session.trim(cx, CallId(1), A, Version(5)));
-    assert_eq!(error(&mut fake, 1).code(), Code::TimedOut);
-}
-
-#[test]
-fn a_retry_that_wakes_after_the_deadline_fails_with_its_refusal() {
-    let mut fake = Fake::connected(16);
-    fake.refusal = Some(common::Refusal::new(Code::Overloaded, "over the quota"));
-    commit(&mut fake, 1, line());
-    while fake.commit_requests == 0 {
-        fake.tick();
-    }
-    fake.deliver_all();
-    assert!(fake.done.is_empty(), "{:?}", fake.done);
-    fake.now = fake.now.plus(Duration::from_millis(fake.knobs.client_timeout_ms));
-    assert_eq!(error(&mut fake, 1).code(), Code::Overloaded);
 }
 
 #[test]

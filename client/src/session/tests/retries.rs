@@ -1,0 +1,46 @@
+//! Which error a call returns when its retries run out of time.
+
+use core::time::Duration;
+
+use common::{Code, NodeId, Version};
+
+use super::fake::Fake;
+use super::scripted::{A, commit, count, error, line, read_version};
+use crate::session::{Answer, CallId};
+
+#[test]
+fn a_trim_is_retried_while_a_replica_is_damaged() {
+    let mut fake = Fake::connected(16);
+    read_version(&mut fake);
+    fake.damaged = (1..=3).map(NodeId).collect();
+    fake.drive(|session, cx| session.trim(cx, CallId(1), A, Version(5)));
+    while count(&fake, "Trim") < 3 {
+        assert!(fake.done.is_empty(), "{:?}", fake.done);
+        fake.tick();
+    }
+    fake.damaged.clear();
+    assert!(matches!(fake.answer(1).result, Ok(Answer::Trimmed(_))));
+}
+
+#[test]
+fn a_trim_beside_a_replica_that_stays_damaged_can_be_repeated() {
+    let mut fake = Fake::connected(16);
+    read_version(&mut fake);
+    fake.damaged = (1..=3).map(NodeId).filter(|node| Fake::holds(*node, A)).take(1).collect();
+    fake.drive(|session, cx| session.trim(cx, CallId(1), A, Version(5)));
+    assert_eq!(error(&mut fake, 1).code(), Code::TimedOut);
+}
+
+#[test]
+fn a_retry_that_wakes_after_the_deadline_fails_with_its_refusal() {
+    let mut fake = Fake::connected(16);
+    fake.refusal = Some(common::Refusal::new(Code::Overloaded, "over the quota"));
+    commit(&mut fake, 1, line());
+    while fake.commit_requests == 0 {
+        fake.tick();
+    }
+    fake.deliver_all();
+    assert!(fake.done.is_empty(), "{:?}", fake.done);
+    fake.now = fake.now.plus(Duration::from_millis(fake.knobs.client_timeout_ms));
+    assert_eq!(error(&mut fake, 1).code(), Code::Overloaded);
+}
