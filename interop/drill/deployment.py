@@ -14,6 +14,8 @@ from typing import Any
 from interop.engines.postgres import USER, Postgres
 from interop.harness import HOST, Argument, Context, Failure, Server, expect, free_port, run, wait_until
 
+# The first hosts, and their replacements.
+ADDRESSES = [f"127.0.0.{number}" for number in range(11, 17)]
 MIB = 1 << 20
 DISK_BUDGET = 16 * MIB
 SEGMENT_BYTES = 2 * MIB
@@ -61,7 +63,7 @@ class Deployment:
         self.register = Register(context)
         self.port, self.kafka_port, self.api_port = free_port(), free_port(), free_port()
         self.archive = context.directory / "archive"
-        self.addresses = (f"127.0.0.{number}" for number in range(11, 255))
+        self.addresses = iter(ADDRESSES)
         self.first_hosts = {next(self.addresses): f"rack-{rack}" for rack in "abc"}
         self.admin = self.init("blue")
         self.application = context.directory / "shop"

@@ -14,7 +14,7 @@ from typing import Any
 
 import millrace
 
-from interop.drill.deployment import Deployment
+from interop.drill.deployment import ADDRESSES, Deployment
 from interop.drill.records import (
     API,
     COUNTERS,
@@ -138,7 +138,8 @@ class Load:
     def _kafka(self) -> Confluent:
         files = {"ca": "ca.pem", "certificate": "client.pem", "key": "client.key"}
         tls = {f"ssl.{name}.location": str(self.cluster.application / file) for name, file in files.items()}
-        bootstrap = ",".join(f"{host.ip}:{self.cluster.kafka_port}" for host in self.cluster.hosts)
+        # In place of a name that always leads to a live node.
+        bootstrap = ",".join(f"{ip}:{self.cluster.kafka_port}" for ip in ADDRESSES)
         return Confluent(bootstrap, {"security.protocol": "SSL", **tls}, KAFKA)
 
     def _write_kafka(self, writer: int) -> None:
