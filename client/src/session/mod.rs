@@ -113,6 +113,7 @@ pub(crate) enum Input {
     },
     Disconnected(Peer),
     /// No node is connected, and they keep refusing this client's certificate.
+    #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client has TLS"))]
     CertificateRefused(common::Refusal),
     Message {
         from: Endpoint,
