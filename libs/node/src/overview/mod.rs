@@ -80,7 +80,15 @@ impl Overview {
         let register = usize::from(able > 0 && self.own.cluster.is_some());
         // The reports of the others may be from before the outage, and the register may return rolled back.
         let is_register_known = self.candidates().all(reaches_register);
-        let nodes = if is_register_known { log_servers.min(leader_candidates) } else { 0 };
+        // It may be waiting for a fault that is not reported yet.
+        let is_recovering = self
+            .leader()
+            .is_some_and(|(_, state)| self.live().all(|node| node.epoch < Some(state.epoch)));
+        let nodes = if is_register_known && !is_recovering {
+            log_servers.min(leader_candidates)
+        } else {
+            0
+        };
         Tolerance { nodes, log_servers, leader_candidates, register }
     }
 
