@@ -80,11 +80,11 @@ impl Overview {
         let register = usize::from(able > 0 && self.own.cluster.is_some());
         // The reports of the others may be from before the outage, and the register may return rolled back.
         let is_register_known = self.candidates().all(reaches_register);
-        // It may be waiting for a fault that is not reported yet.
-        let is_recovering = self
+        // A recovery may wait for a fault that is not reported yet, and an unseen leader may have a new plan.
+        let is_plan_current = self
             .leader()
-            .is_some_and(|(_, state)| self.live().all(|node| node.epoch < Some(state.epoch)));
-        let nodes = if is_register_known && !is_recovering {
+            .is_some_and(|(_, state)| self.live().any(|node| node.epoch >= Some(state.epoch)));
+        let nodes = if is_register_known && is_plan_current {
             log_servers.min(leader_candidates)
         } else {
             0
