@@ -32,6 +32,8 @@ def check(context: Context) -> str:
     cluster.cli("stream", "create", "orders")
     commit_offset(cluster, "billing", "orders", 0)
     Curl([cluster.api[1]]).call("list-streams", {})
+    # A refused reload gives the metric of problems a series.
+    policy.write_text("[broken")
     text = RULES.read_text() + DASHBOARD.read_text() + MANUAL.read_text()
     metrics = sorted(set(re.findall(r"\bmillrace_[a-z_]+", text)))
     panels = json.loads(DASHBOARD.read_text())["panels"]
