@@ -114,17 +114,16 @@ fn concurrent_api_calls_keep_to_the_rate() {
 #[test]
 fn rows_in_a_stored_outcome_count_as_written() {
     let rig = start("write_bytes_per_second = 1000");
-    let post = |name, route, body: Value| {
-        tests::api::post(rig.tls(rig.node.api(), Some(name)), route, "", &body.to_string()).0
-    };
     let writes = |value| json!([{"table": "rows", "key": "k", "value": value}]);
-    wait_until(|| post("other", "create-stream", json!({"name": "rows", "is_table": true})) == 200);
+    wait_until(|| {
+        post(&rig, "other", "create-stream", json!({"name": "rows", "is_table": true})) == 200
+    });
     assert_eq!(
-        post("other", "transact", json!({"writes": writes("x".repeat(5 * LARGE_BYTES))})),
+        post(&rig, "other", "transact", json!({"writes": writes("x".repeat(5 * LARGE_BYTES))})),
         200
     );
     let small = |id| json!({"request_id": id, "reads": [{"table": "rows"}], "writes": writes(String::new())});
-    assert_eq!(["1", "2"].map(|id| post("app", "transact", small(id))), [200, 429]);
+    assert_eq!(["1", "2"].map(|id| post(&rig, "app", "transact", small(id))), [200, 429]);
 }
 
 #[test]
@@ -150,16 +149,15 @@ fn a_reader_over_its_rate_is_held_back_on_every_protocol() {
 #[test]
 fn small_writes_pass_while_a_producer_has_overdrawn_the_rate() {
     let rig = start("write_bytes_per_second = 1000");
-    let post = |name, route, body: Value| {
-        tests::api::post(rig.tls(rig.node.api(), Some(name)), route, "", &body.to_string()).0
-    };
-    wait_until(|| post("other", "create-stream", json!({"name": "rows", "is_table": true})) == 200);
+    wait_until(|| {
+        post(&rig, "other", "create-stream", json!({"name": "rows", "is_table": true})) == 200
+    });
     rig.kafka("app")
         .produce("t", batch(&[Record::append(vec![7; 2 * LARGE_BYTES])], None))
         .unwrap();
     for (bytes, status) in [(1, 200), (200, 429), (1, 200)] {
         let writes = json!([{"table": "rows", "key": "k", "value": "x".repeat(bytes)}]);
-        assert_eq!(post("app", "transact", json!({"writes": writes})), status, "{bytes}");
+        assert_eq!(post(&rig, "app", "transact", json!({"writes": writes})), status, "{bytes}");
     }
 }
 
@@ -274,4 +272,9 @@ async fn wait_for_usage(node: &Client, is_reached: impl Fn(&Value) -> bool) -> V
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Returns the HTTP status.
+fn post(rig: &Rig, principal: &str, route: &str, body: Value) -> u16 {
+    tests::api::post(rig.tls(rig.node.api(), Some(principal)), route, "", &body.to_string()).0
 }
