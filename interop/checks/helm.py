@@ -122,7 +122,7 @@ class Release:
         expect_same("orders", (json.loads(line)["value"] for line in lines), self.committed)
 
     def roll(self) -> None:
-        """Stricter than the controller, which also waits for minReadySeconds."""
+        """Stricter than the controller, whose first probe is delayed."""
         for pod in reversed(self.pods):
             pod.delete()
             self.commit()

@@ -80,6 +80,13 @@ pub struct JoinedNode {
     pub card: NodeCard,
 }
 
+impl From<&JoinedNode> for crate::message::NodeAddress {
+    fn from(joined: &JoinedNode) -> Self {
+        let NodeCard { address, label, tls_name, .. } = joined.card.clone();
+        Self { node: joined.node, address, label, tls_name }
+    }
+}
+
 /// All joined nodes, ordered by id.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct JoinedNodes {

@@ -179,7 +179,7 @@ impl Connection {
         let writes = matches!(method, Method::Append | Method::Commit | Method::Transact);
         let reads = matches!(method, Method::Read | Method::ReadStream);
         if reads {
-            check_rate(login.as_deref(), Direction::Read)?;
+            check_read_rate(login.as_deref())?;
         } else if method == Method::Transact {
             throttle(login.as_deref(), Direction::Read, DELAY_MAX).await?;
         }
@@ -343,9 +343,9 @@ async fn throttle(
 }
 
 /// Spares the work for a call that [`admit`] would refuse.
-fn check_rate(login: Option<&dyn Login>, direction: Direction) -> Result<()> {
+fn check_read_rate(login: Option<&dyn Login>) -> Result<()> {
     let Some(login) = login else { return Ok(()) };
-    login.pause_within(direction, DELAY_MAX).map(drop).map_err(refused)
+    login.pause_within(Direction::Read, DELAY_MAX).map(drop).map_err(refused)
 }
 
 /// Counts a message before it waits for the principal's rate, so that concurrent calls cannot all pass.

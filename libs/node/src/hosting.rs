@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use common::joined::{JoinedNode, JoinedNodes};
+use common::joined::JoinedNodes;
 use common::membership::SlotMap;
 use common::message::{
     ClusterView, EpochPlan, FindCluster, Message, NodeAddress, Recruit, Recruited, Serve, Serving,
@@ -98,14 +98,8 @@ impl Node {
     pub(crate) fn known_addresses(&self) -> Vec<NodeAddress> {
         let joined = self.joined.nodes();
         let has_joined = |node| joined.iter().any(|joined| joined.node == node);
-        let address = |JoinedNode { node, card }: &JoinedNode| NodeAddress {
-            node: *node,
-            address: card.address.clone(),
-            label: card.label.clone(),
-            tls_name: card.tls_name.clone(),
-        };
         let defined = self.addresses.iter().filter(|address| !has_joined(address.node));
-        defined.cloned().chain(joined.iter().map(address)).collect()
+        defined.cloned().chain(joined.iter().map(NodeAddress::from)).collect()
     }
 
     /// The view for clients. It names no epoch and no roles until the generation is in the register (I10).

@@ -164,10 +164,7 @@ async fn read_register(
 
 fn joined_addresses(state: &RegisterState) -> impl Iterator<Item = NodeAddress> {
     let members = &state.membership;
-    members.joined.nodes().iter().filter(|it| !members.removed.contains(&it.node)).map(|it| {
-        let NodeCard { address, label, tls_name, .. } = it.card.clone();
-        NodeAddress { node: it.node, address, label, tls_name }
-    })
+    members.joined.nodes().iter().filter(|it| !members.removed.contains(&it.node)).map(Into::into)
 }
 
 /// The number that the register holds for the card, and how the cluster stands.

@@ -66,12 +66,12 @@ impl Overview {
     }
 
     fn tolerance(&self) -> Tolerance {
+        let cut_off = self.cut_off();
         let log_servers = self.plan().map_or(0, |plan| {
-            let missing = plan.missing_replicas(&self.unusable(plan));
+            let missing = plan.missing_replicas(&self.unusable(plan, &cut_off));
             plan.replication.saturating_sub(plan.min_replicas.unwrap_or(1) + missing)
         });
         // A candidate can take over only if it reaches the register.
-        let cut_off = self.cut_off();
         let is_able =
             |node: &&Status| reaches_register(node) && !cut_off.contains(&node.node.as_str());
         let is_behind = self.with_old_register().next().is_some();
@@ -93,8 +93,7 @@ impl Overview {
     }
 
     /// The plan's log servers on which the next recovery cannot count.
-    fn unusable<'a>(&'a self, plan: &'a Plan) -> Vec<&'a str> {
-        let cut_off = self.cut_off();
+    fn unusable<'a>(&'a self, plan: &'a Plan, cut_off: &[&str]) -> Vec<&'a str> {
         let hung = self.own.connectivity.iter().flat_map(|view| &view.hung_disks);
         // A restarted node is linked before an epoch has recruited it.
         let serves =
