@@ -24,6 +24,7 @@ segment_bytes = {SEGMENT_BYTES}
 tail_bytes_max = {SEGMENT_BYTES}
 transaction_bytes_max = {MIB}
 batch_bytes_max = {MIB // 4}
+id_life_versions = 60000000
 """
 POLICY = '\n[principals.shop]\nread = ["shop.*"]\nwrite = ["shop.*"]\ngroups = ["shop.*"]\n'
 HTTP_PORT_OFFSET = 1000

@@ -19,6 +19,8 @@ from interop.harness import HOST, Server, expect, expect_same, free_port, run
 
 CA_FILES = ("tls/ca.pem", "tls/client-ca.pem")
 WINDOW_SECONDS = 30
+SPAN_WINDOWS = 10
+WINDOWS_MAX = 90
 # Beyond the budget: the tail, the active segment, spares, and segments that wait to be archived or freed.
 DISK_BYTES_MAX = DISK_BUDGET + 16 * SEGMENT_BYTES
 
@@ -180,16 +182,23 @@ class Drill:
         server.kill(signal.SIGTERM)
 
     def level_off(self) -> None:
-        """After a warm-up, memory and disk must grow by less than a quarter of what is written."""
-        time.sleep(WINDOW_SECONDS)
-        before, written = self._median_usage(), self.load.written_bytes()
-        after = self._median_usage()
-        written = self.load.written_bytes() - written
-        changes = {name: f"{name} {before[name] / MIB:.0f} -> {after[name] / MIB:.0f} MiB" for name in after}
-        report(f"with {written // MIB} MiB written: {', '.join(changes.values())}")
-        for name, change in changes.items():
-            expect(after[name] - before[name] < written / 4, f"no levelling off: {change}")
-            expect("disk" not in name or after[name] <= DISK_BYTES_MAX, f"far over the budget: {change}")
+        """Waits for five minutes in which memory and disk grow by a twentieth of the writes at most.
+
+        The gateway's state and the API's outcomes are not evicted, so a disk grows until they are compacted.
+        """
+        self.cluster.cli("table", "expire", "__api/outcomes", "--after", "1m")
+        windows = [(self._median_usage(), self.load.written_bytes()) for _ in range(SPAN_WINDOWS)]
+        while True:
+            before, written_before = windows[-SPAN_WINDOWS]
+            after = self._median_usage()
+            windows.append((after, self.load.written_bytes()))
+            written = self.load.written_bytes() - written_before
+            changes = (f"{name} {before[name] / MIB:.0f} -> {after[name] / MIB:.0f}" for name in after)
+            report(f"MiB, with {written // MIB} written: {', '.join(changes)}")
+            fits = all(size <= DISK_BYTES_MAX for name, size in after.items() if "disk" in name)
+            if fits and all(after[name] - before[name] < written / 20 for name in after):
+                return
+            expect(len(windows) < WINDOWS_MAX, "memory or disk does not level off within the budget")
 
     def _median_usage(self) -> dict[str, float]:
         samples: dict[str, list[float]] = {}
