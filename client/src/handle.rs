@@ -13,7 +13,7 @@ pub(crate) mod ledger;
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
-use common::internal::Selector;
+use common::internal::{NewStream, Selector};
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
@@ -175,7 +175,8 @@ impl SessionHandle {
     }
 
     /// Also returns the version through which the catalog has every change.
-    pub(crate) async fn look_up_with_version(
+    #[doc(hidden)]
+    pub async fn look_up_with_version(
         &self,
         selectors: Vec<Selector>,
     ) -> Result<(Version, Catalog), Error> {
@@ -282,6 +283,14 @@ impl SessionHandle {
     pub async fn create_of_kind(&self, name: String, kind: Kind) -> Result<StreamId, Error> {
         let response = self
             .request(move |session, cx, call| session.create_stream_of_kind(cx, call, &name, kind));
+        expect_response!(response.await?, Response::Created)
+    }
+
+    /// Creates a stream together with its schema.
+    #[doc(hidden)]
+    pub async fn create_with_schema(&self, new: NewStream) -> Result<StreamId, Error> {
+        self.require_protocol(common::wire::SCHEMA_PROTOCOL, "a schema").await?;
+        let response = self.request(move |session, cx, call| session.create_new(cx, call, new));
         expect_response!(response.await?, Response::Created)
     }
 

@@ -176,6 +176,9 @@ codes! {
     /// Another consumer of this name has advanced the cursor. Run one consumer for each name, and subscribe
     /// again.
     244 CursorMoved "cursor_moved" FixRequest,
+    /// A row, key or new schema does not fit a typed stream, or only its source may write it. The detail
+    /// names the column.
+    245 SchemaMismatch "schema_mismatch" FixRequest,
     /// A log server has no space for another segment. Trim or free space; writes resume automatically.
     300 DiskFull "disk_full" Wait,
     /// No epoch is serving. Wait; `millrace status` shows the recovery phase.

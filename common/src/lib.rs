@@ -43,6 +43,8 @@ pub use data::ids::{
 };
 pub use data::payload::Payload;
 pub use data::range::{KeyRange, RangeEnd, RangeError, Ranges};
+#[doc(hidden)]
+pub use data::schema;
 pub use data::time::{Time, WallTime};
 pub use data::time_range::{TimeKind, TimeRange};
 pub use data::{ages, catalog, packed, record, retention, table, transaction};
@@ -68,7 +70,8 @@ pub use util::prng::Prng;
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::data::catalog::new_stream::{NewStream, skipping_ids, skips_ids};
+    pub use crate::data::catalog::new_stream::{NewStream, creates_typed, skipping_ids, skips_ids};
+    pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
     pub use crate::data::catalog::replica::CatalogReplica;
     pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
     pub use crate::data::kafka_batch;

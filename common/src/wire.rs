@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 15;
+pub const PROTOCOL: u16 = 16;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 15;
+pub const CLIENT_PROTOCOL: u16 = 16;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -59,6 +59,9 @@ pub const STREAM_END_PROTOCOL: u16 = 15;
 /// The first version whose nodes expire rows by their own TTL.
 #[doc(hidden)]
 pub const ROW_TTL_PROTOCOL: u16 = 15;
+/// The first version whose nodes keep and enforce schemas.
+#[doc(hidden)]
+pub const SCHEMA_PROTOCOL: u16 = 16;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -405,9 +408,9 @@ mod tests {
 
     #[test]
     fn peers_agree_on_the_highest_common_version() {
-        let ranges = [(1, 1), (1, 2), (1, 3), (2, 16), (16, 17), (0, 0), (2, 1)];
+        let ranges = [(1, 1), (1, 2), (1, 3), (2, 17), (17, 18), (0, 0), (2, 1)];
         let agreed = ranges.map(|(min, max)| negotiate(min, max));
-        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(15), None, None, None]);
+        assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(16), None, None, None]);
         assert_eq!(
             [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190, 200, 210]
                 .map(protocol_of),
@@ -578,6 +581,7 @@ mod tests {
         };
         let ends = vec![(id, Offset(7))];
         let excerpt = CatalogExcerpt {
+            properties: Vec::new(),
             request,
             through: Version(9),
             streams: vec![stream],

@@ -32,10 +32,13 @@ use crate::{Error, Transaction};
 impl Session {
     /// Like [`Session::create_stream`], for any kind.
     pub fn create_stream_of_kind(&mut self, cx: &mut Cx<'_>, call: CallId, name: &str, kind: Kind) {
-        if let Err(refusal) = check_name(name) {
+        self.create_new(cx, call, NewStream { name: name.to_owned(), kind, properties: None });
+    }
+
+    pub(crate) fn create_new(&mut self, cx: &mut Cx<'_>, call: CallId, new: NewStream) {
+        if let Err(refusal) = check_name(&new.name) {
             return self.complete(call, Err(refusal.into()));
         }
-        let new = NewStream { name: name.to_owned(), kind };
         self.submit_catalog(cx, call, Want::Create(new, IdSource::Proxy));
     }
 

@@ -9,6 +9,7 @@
 //! | creation of a kind that the name does not imply | as above | `millrace.kind`: see [`Kind::name`] |
 //! | creation by a restore | as above | `millrace.fork`: see [`Fork`] |
 //! | change of compression | as the creation | as the creation, and `millrace.compression` |
+//! | change of schema or writers | as the creation | as a change of compression, and `millrace.properties.1` |
 //! | deletion | the key of the creation | `millrace.deleted`, empty |
 //!
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
@@ -18,6 +19,7 @@ mod forgotten;
 mod fork;
 mod last_cursor;
 pub(crate) mod new_stream;
+pub(crate) mod properties;
 pub(crate) mod replica;
 mod reused_offsets;
 pub(crate) mod snapshot;
@@ -31,6 +33,7 @@ use bytes::Bytes;
 use self::forgotten::Forgotten;
 pub use self::fork::Fork;
 pub use self::last_cursor::LastCursor;
+use self::properties::PropertyChange;
 pub use self::reused_offsets::ReusedOffsets;
 use self::streams::{Stream, Streams};
 use crate::packed::Compression;
@@ -175,9 +178,16 @@ pub struct Entry {
     pub stream: StreamId,
     /// If present, the entry repeats the creation of a live stream to change this setting.
     pub compression: Option<Compression>,
+    /// With these, `compression` only repeats the setting.
+    #[doc(hidden)]
+    pub properties: Option<PropertyChange>,
 }
 
 impl Entry {
+    const fn new(key: String, name: Option<String>, kind: Kind, stream: StreamId) -> Self {
+        Self { key, name, kind, stream, compression: None, properties: None }
+    }
+
     /// Whether it records a [`LastCursor`].
     #[must_use]
     pub fn is_last_cursor(&self) -> bool {
@@ -203,7 +213,8 @@ impl Entry {
         let compression = header(COMPRESSION_HEADER)
             .filter(|_| name.is_some())
             .map(|(_, name)| Compression::from_name(name).unwrap_or_default());
-        Ok(Self { key, name, kind, stream, compression })
+        let properties = PropertyChange::from_record(record)?.filter(|_| name.is_some());
+        Ok(Self { key, name, kind, stream, compression, properties })
     }
 
     /// The inverse of [`Entry::from_record`].
@@ -222,6 +233,7 @@ impl Entry {
         if let Some(compression) = self.compression {
             record.headers.push((COMPRESSION_HEADER.into(), compression.name().into()));
         }
+        self.properties.iter().for_each(|change| change.add_to(&mut record));
         record
     }
 
@@ -329,6 +341,11 @@ impl Catalog {
 
     fn apply_entry(&mut self, entry: &Entry, record: &Record) -> Result<(), Refusal> {
         self.insert(entry)?;
+        if let Some(after) =
+            entry.properties.as_ref().and_then(|of| of.apply(self.properties(entry.stream)))
+        {
+            self.streams.set_properties(entry.stream, after);
+        }
         if let Some(fork) = Fork::from_record(record) {
             Arc::make_mut(&mut self.forks).insert(fork.version, fork);
         }
@@ -372,7 +389,7 @@ impl Catalog {
     pub fn define(&mut self, definition: StreamDefinition) {
         let StreamDefinition { name, stream } = definition;
         let kind = Kind::implied_by(Some(&name));
-        let entry = Entry { key: name.clone(), name: Some(name), kind, stream, compression: None };
+        let entry = Entry::new(name.clone(), Some(name), kind, stream);
         self.insert(&entry).expect("names and ids are unique");
     }
 
@@ -382,7 +399,7 @@ impl Catalog {
         if self.streams.any(id).is_some_and(|known| known.key() == entry.key) {
             if entry.is_deletion() {
                 self.streams.delete(id);
-            } else if let Some(compression) = entry.compression {
+            } else if let (Some(compression), None) = (entry.compression, &entry.properties) {
                 self.streams.set_compression(id, compression);
             }
             return Ok(());
@@ -415,32 +432,22 @@ impl Catalog {
         let mut keys = [name.to_owned()].into_iter().chain(aliases);
         let key = keys.find(|key| !self.has_key(key));
         let key = key.expect("there are more keys than streams");
-        Entry { key, name: Some(name.to_owned()), kind, stream, compression: None }.to_record()
+        Entry::new(key, Some(name.to_owned()), kind, stream).to_record()
     }
 
     /// The entry that deletes `stream`, if it is live.
     #[must_use]
     pub fn deletion(&self, stream: StreamId) -> Option<Entry> {
-        Some(Entry {
-            key: self.streams.live(stream)?.key().to_owned(),
-            name: None,
-            kind: Kind::Plain,
-            stream,
-            compression: None,
-        })
+        Some(Entry::new(self.streams.live(stream)?.key().to_owned(), None, Kind::Plain, stream))
     }
 
     /// The entry that changes the compression of `stream`, if it is live.
     #[must_use]
     pub fn compression_change(&self, stream: StreamId, compression: Compression) -> Option<Entry> {
         let live = self.streams.live(stream)?;
-        Some(Entry {
-            key: live.key().to_owned(),
-            name: Some(live.name.to_string()),
-            kind: live.kind,
-            stream,
-            compression: Some(compression),
-        })
+        let creation =
+            Entry::new(live.key().to_owned(), Some(live.name.to_string()), live.kind, stream);
+        Some(Entry { compression: Some(compression), ..creation })
     }
 
     /// How the stream's new blocks are stored. Snapshots are stored as their stream is.
@@ -469,7 +476,7 @@ impl Catalog {
                 Some(compression) => self.compression_change(*stream, compression),
                 None => self.deletion(*stream),
             };
-            if expected.as_ref() == Some(entry) {
+            if expected == Some(Entry { properties: None, ..entry.clone() }) {
                 return Ok(());
             }
             let detail = format!("stream {stream} does not exist with the catalog key {key:?}");

@@ -14,6 +14,8 @@ pub(crate) mod range;
 pub mod record;
 mod record_error;
 pub mod retention;
+#[doc(hidden)]
+pub mod schema;
 pub mod table;
 pub(crate) mod time;
 pub(crate) mod time_range;

@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::internal::Properties;
 use crate::{Offset, RequestId, StreamId, Version};
 
 /// The most selectors of a lookup, and the most streams of its response.
@@ -66,6 +67,9 @@ pub struct CatalogExcerpt {
     pub streams: Vec<ExcerptStream>,
     /// All of them.
     pub forks: Vec<ExcerptFork>,
+    /// By stream id. They are the payload, which clients before protocol 16 ignore.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub properties: Vec<(u64, Properties)>,
 }
 
 /// Kinds and codecs have their names in the catalog's records, so that more can be added.
@@ -111,6 +115,22 @@ impl CatalogExcerpt {
     /// An estimate of its size on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.streams.iter().map(|stream| OVERHEAD_BYTES + stream.name.len()).sum()
+        let streams = self.streams.iter().map(|stream| OVERHEAD_BYTES + stream.name.len());
+        streams.chain(self.properties.iter().map(|(_, of)| of.bytes())).sum()
+    }
+
+    /// JSON, or nothing.
+    pub(crate) fn encode_properties(&self) -> Vec<u8> {
+        match &self.properties[..] {
+            [] => Vec::new(),
+            all => serde_json::to_vec(all).expect("they have no map"),
+        }
+    }
+
+    pub(crate) fn decode_properties(&mut self, encoded: &[u8]) -> serde_json::Result<()> {
+        if !encoded.is_empty() {
+            self.properties = serde_json::from_slice(encoded)?;
+        }
+        Ok(())
     }
 }

@@ -35,6 +35,7 @@ impl Message {
             Self::Pull(body) => {
                 body.filter.time_range.map(|range| range.encode().into()).unwrap_or_default()
             }
+            Self::CatalogExcerpt(body) => Bytes::from(body.encode_properties()).into(),
             // One byte, or none (protocol 4).
             Self::Configure(body) => Bytes::from_iter(body.wanted.min_replicas).into(),
             _ => Payload::new(),
@@ -69,6 +70,7 @@ impl Message {
             Self::PagedCopy(body) => body.sized.copy.seats.configure(configuration()?),
             Self::ClusterView(body) => body.seats.configure(configuration()?),
             Self::Pull(body) => body.filter.time_range = TimeRange::decode(&payload),
+            Self::CatalogExcerpt(body) => body.decode_properties(&payload).map_err(Error::new)?,
             Self::Configure(_) if payload.len() > 1 => {
                 let error = std::io::Error::other("the payload has more than one byte");
                 return Err(Error::new(error));

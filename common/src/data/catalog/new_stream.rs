@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::properties::PropertyChange;
 use super::{Catalog, Entry, KIND_HEADER, Kind, parse_name};
 use crate::StreamId;
 use crate::message::CommitRequest;
@@ -21,6 +22,8 @@ pub struct NewStream {
     pub name: String,
     /// Its kind.
     pub kind: Kind,
+    /// Its schema, if it begins with one.
+    pub properties: Option<PropertyChange>,
 }
 
 impl NewStream {
@@ -32,7 +35,8 @@ impl NewStream {
         header(ASSIGN_HEADER)?;
         let name = parse_name(&record.key).ok()?.to_owned();
         let kind = header(KIND_HEADER).and_then(|(_, name)| Kind::from_name(name));
-        let new = Self { kind: kind.unwrap_or_else(|| Kind::implied_by(Some(&name))), name };
+        let kind = kind.unwrap_or_else(|| Kind::implied_by(Some(&name)));
+        let new = Self { name, kind, properties: PropertyChange::from_record(&record).ok()? };
         let expected = new.request_records();
         let sections = request.sections.iter().map(|of| (of.stream, of.record_count));
         let is_alone = sections.eq(expected.iter().map(|(stream, _)| (*stream, 1)));
@@ -50,7 +54,8 @@ impl NewStream {
     /// The records that create it as `id`, each with its stream.
     #[must_use]
     pub fn records(&self, catalog: &Catalog, id: StreamId) -> Vec<(StreamId, Record)> {
-        let creation = catalog.creation_of_kind(&self.name, id, self.kind);
+        let mut creation = catalog.creation_of_kind(&self.name, id, self.kind);
+        self.properties.iter().for_each(|change| change.add_to(&mut creation));
         let mut all = vec![(StreamId::CATALOG, creation)];
         if self.kind != Kind::Plain {
             // Without a policy, the first cursor would trim it.
@@ -62,8 +67,9 @@ impl NewStream {
     /// For checks that need no id.
     #[must_use]
     pub fn to_entry(&self) -> Entry {
-        let (key, name) = (self.name.clone(), Some(self.name.clone()));
-        Entry { key, name, kind: self.kind, stream: StreamId::ZERO, compression: None }
+        let creation =
+            Entry::new(self.name.clone(), Some(self.name.clone()), self.kind, StreamId::ZERO);
+        Entry { properties: self.properties.clone(), ..creation }
     }
 }
 
@@ -79,6 +85,14 @@ pub fn skipping_ids(mut creation: Record) -> Record {
 pub fn skips_ids(request: &CommitRequest) -> bool {
     let first = first_catalog_record(request);
     first.is_some_and(|first| first.headers.iter().any(|(name, _)| name == SKIPS_HEADER))
+}
+
+/// Whether the transaction creates a typed stream, as clients do it.
+#[must_use]
+pub fn creates_typed(request: &CommitRequest) -> bool {
+    let change =
+        first_catalog_record(request).and_then(|of| PropertyChange::from_record(&of).ok()?);
+    change.and_then(|of| of.schema).is_some_and(|of| of.is_typed && of.revision == 1)
 }
 
 fn first_catalog_record(request: &CommitRequest) -> Option<Record> {
@@ -110,7 +124,7 @@ mod tests {
     #[test]
     fn only_the_exact_request_asks_for_an_id() {
         for (name, kind) in [("a", Kind::Plain), ("t", Kind::Table), ("__import/17", Kind::Plain)] {
-            let new = NewStream { name: name.to_owned(), kind };
+            let new = NewStream { name: name.to_owned(), kind, properties: None };
             let mut all = new.request_records();
             assert_eq!(NewStream::from_request(&request(&all)), Some(new.clone()));
             assert_eq!(Entry::from_record(&all[0].1).unwrap_err().code(), Code::SystemStream);
@@ -125,7 +139,8 @@ mod tests {
 
     #[test]
     fn the_request_is_frozen() {
-        let all = NewStream { name: "t".to_owned(), kind: Kind::Table }.request_records();
+        let all = NewStream { name: "t".to_owned(), kind: Kind::Table, properties: None }
+            .request_records();
         let headers = [("millrace.kind", "table"), ("millrace.assign", "")];
         let headers = headers.map(|(name, value)| (name.into(), value.into())).into();
         assert_eq!(all[0].1, Record { headers, ..Record::put("t", vec![0; 8]) });

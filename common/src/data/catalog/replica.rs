@@ -16,6 +16,9 @@ use crate::{Code, Refusal, RequestId, StreamId, Version};
 /// A client may choose any id. Once the highest is taken, the unused lower ones are needed again.
 const FORGOTTEN_ID_MAX: StreamId = StreamId(1 << 56);
 
+/// Even with every character of its schemas escaped, an excerpt fits a frame.
+const EXCERPT_BYTES_MAX: usize = 8 << 20;
+
 /// A clone takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogReplica {
@@ -114,7 +117,12 @@ impl CatalogReplica {
                 return Err(Refusal::new(Code::LimitExceeded, detail));
             }
         }
-        Ok(CatalogExcerpt { request: read.request, ..self.excerpt_of(&ids) })
+        let excerpt = CatalogExcerpt { request: read.request, ..self.excerpt_of(&ids) };
+        if excerpt.bytes() > EXCERPT_BYTES_MAX {
+            let detail = format!("the lookup selects over {EXCERPT_BYTES_MAX} bytes");
+            return Err(Refusal::new(Code::LimitExceeded, detail));
+        }
+        Ok(excerpt)
     }
 
     pub(super) fn excerpt_of(&self, ids: &BTreeSet<StreamId>) -> CatalogExcerpt {
@@ -129,6 +137,10 @@ impl CatalogReplica {
             through: self.through,
             streams: ids.iter().map(|id| self.describe(*id)).collect(),
             forks: forks.collect(),
+            properties: ids
+                .iter()
+                .filter_map(|id| Some((id.0, self.properties(*id)?.clone())))
+                .collect(),
         }
     }
 
@@ -170,11 +182,11 @@ impl CatalogExcerpt {
                 None => live.push((of.id, stream)),
             }
         }
-        Catalog {
-            streams: Streams::new(live, deleted),
-            forks: Arc::new(forks.collect()),
-            ..Catalog::default()
+        let mut streams = Streams::new(live, deleted);
+        for (id, properties) in &self.properties {
+            streams.set_properties(StreamId(*id), properties.clone());
         }
+        Catalog { streams, forks: Arc::new(forks.collect()), ..Catalog::default() }
     }
 }
 

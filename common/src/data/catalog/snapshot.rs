@@ -15,7 +15,8 @@ use super::streams::sorted_map;
 use crate::message::CatalogExcerpt;
 use crate::{Offset, StreamId, Version, WallTime};
 
-const HEADER: &[u8] = b"MRCT\x01\0\0\0";
+/// Format 1 is not read: its writers dropped the properties, so the replica is built from the log again.
+const HEADER: &[u8] = b"MRCT\x02\0\0\0";
 
 /// A replica through a block of the catalog. A clone takes constant time.
 #[derive(Clone, Debug)]
@@ -46,6 +47,7 @@ struct Stored {
     forgotten_through: Version,
     last_forgotten: StreamId,
     forgotten_keys: Vec<u64>,
+    properties: Vec<u8>,
 }
 
 impl CatalogSnapshot {
@@ -53,9 +55,11 @@ impl CatalogSnapshot {
     #[must_use]
     pub fn encode(&self) -> Option<Vec<u8>> {
         let CatalogReplica { catalog, forgotten_through, .. } = &self.replica;
+        let streams = self.replica.excerpt_of(&BTreeSet::from_iter(catalog.streams.ids()));
         let stored = Stored {
             last: self.last,
-            streams: self.replica.excerpt_of(&BTreeSet::from_iter(catalog.streams.ids())),
+            properties: streams.encode_properties(),
+            streams,
             forgotten_through: *forgotten_through,
             last_forgotten: catalog.forgotten.last_id,
             forgotten_keys: catalog.forgotten.hashes(),
@@ -72,8 +76,15 @@ impl CatalogSnapshot {
         let stored = body
             .strip_prefix(HEADER)
             .filter(|_| crc32c::crc32c(body).to_le_bytes() == *checksum)?;
-        let Stored { last, streams, forgotten_through, last_forgotten, forgotten_keys } =
-            rkyv::from_bytes::<Stored, Error>(stored).ok()?;
+        let Stored {
+            last,
+            mut streams,
+            forgotten_through,
+            last_forgotten,
+            forgotten_keys,
+            properties,
+        } = rkyv::from_bytes::<Stored, Error>(stored).ok()?;
+        streams.decode_properties(&properties).ok()?;
         let deleted = || streams.streams.iter().filter_map(|of| Some((of.id, of.deleted_at?)));
         let mut replica = CatalogReplica {
             catalog: streams.to_catalog(),
@@ -88,23 +99,29 @@ impl CatalogSnapshot {
 }
 
 #[test]
-fn format_1_is_frozen_and_any_damage_is_noticed() {
+fn format_2_is_frozen_and_any_damage_is_noticed() {
     let mut replica = super::replica::tests::replica();
     let deletion = replica.catalog.deletion(StreamId(20)).unwrap().to_record();
     replica.apply(Version(8), &deletion).unwrap();
+    let schema = "id int".parse().unwrap();
+    let change = replica.property_change(StreamId(19), Some(&schema), Some(("w", true))).unwrap();
+    replica.apply(Version(8), &change).unwrap();
     replica.forget_deleted(1);
     replica.through = Version(8);
     let last =
         LastBlock { version: Version(8), commit_time: WallTime(9), end: Offset(8), checksum: 7 };
     let bytes = CatalogSnapshot { replica: replica.clone(), last }.encode().unwrap();
     let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-    assert_eq!(hex, include_str!("snapshot-1.hex").replace('\n', ""));
+    assert_eq!(hex, include_str!("snapshot-2.hex").replace('\n', ""));
     let decoded = CatalogSnapshot::decode(&bytes).unwrap();
     assert_eq!((decoded.last, decoded.encode().unwrap()), (last, bytes.clone()));
     assert_eq!(decoded.replica.catalog.streams, replica.catalog.streams);
     assert!(
         decoded.replica.catalog.has_key("a") && decoded.replica.catalog.is_deleted(StreamId(16))
     );
+    let old = include_str!("snapshot-1.hex").replace('\n', "");
+    let old = (0..old.len()).step_by(2).map(|at| u8::from_str_radix(&old[at..at + 2], 16).unwrap());
+    assert!(CatalogSnapshot::decode(&Vec::from_iter(old)).is_none());
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 1;

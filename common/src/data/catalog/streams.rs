@@ -5,6 +5,7 @@ use core::ops::Bound;
 use std::sync::Arc;
 
 use super::Kind;
+use super::properties::Properties;
 use crate::StreamId;
 use crate::packed::Compression;
 
@@ -27,6 +28,8 @@ pub(super) struct Streams {
     live: Map<StreamId, Stream>,
     live_names: Map<Arc<str>, StreamId>,
     tables: Map<StreamId, ()>,
+    /// Of live streams.
+    properties: Map<StreamId, Properties>,
     deleted: Map<StreamId, Stream>,
     deleted_names: Map<(Arc<str>, StreamId), ()>,
     /// Of live and deleted streams.
@@ -50,6 +53,7 @@ impl Streams {
             tables: sorted_map(tables.map(|(id, _)| (*id, ()))),
             deleted_names: sorted_map(deleted.iter().map(|(id, of)| ((of.name.clone(), *id), ()))),
             aliases: sorted_map(aliases),
+            properties: Map::new(),
             live: sorted_map(live.into_iter()),
             deleted: sorted_map(deleted.into_iter()),
         }
@@ -78,6 +82,7 @@ impl Streams {
         let Some(stream) = self.live.remove_cow(&id) else { return };
         self.live_names.remove_cow(&stream.name);
         self.tables.remove_cow(&id);
+        self.properties.remove_cow(&id);
         self.add_deleted(id, stream);
     }
 
@@ -99,6 +104,16 @@ impl Streams {
         if let Some(stream) = self.live.get_mut_cow(&id) {
             stream.compression = Some(compression);
         }
+    }
+
+    pub(super) fn set_properties(&mut self, id: StreamId, properties: Properties) {
+        if self.live(id).is_some() {
+            self.properties.insert_cow(id, properties);
+        }
+    }
+
+    pub(super) fn properties(&self, id: StreamId) -> Option<&Properties> {
+        self.properties.get(&id)
     }
 
     pub(super) fn live(&self, id: StreamId) -> Option<&Stream> {

@@ -1,0 +1,172 @@
+//! The columns and key of a stream's rows, which are JSON objects.
+//!
+//! A schema only describes the rows, unless its stream was created with it as *typed*. Proxies refuse the
+//! records that do not fit a typed stream, and a typed table stores its [keys](key) in the order of their
+//! values.
+
+mod definition;
+pub mod key;
+mod number;
+mod row;
+mod temporal;
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::types::DataType;
+use crate::{Code, Refusal};
+
+/// The limit of a schema's stored form.
+pub const SCHEMA_BYTES_MAX: usize = 512 << 10;
+
+/// The columns and key of a stream's rows. It parses from, and prints as, a list such as
+/// `id bigint primary key, total decimal(10,2) not null`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Schema {
+    /// Counts the stream's schemas from 1. The cluster sets it.
+    pub revision: u64,
+    /// In the table's order.
+    pub columns: Vec<Column>,
+    /// The names of the key's columns; empty without a key.
+    pub key: Vec<String>,
+    /// Whether the cluster enforces it. That is fixed when the stream is created.
+    pub is_typed: bool,
+    /// The ingest source that writes the rows.
+    pub source: Option<String>,
+    /// `debezium` if the values are envelopes around the rows.
+    pub envelope: Option<String>,
+}
+
+/// A column of a [`Schema`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Column {
+    /// Its member's name in a row.
+    pub name: String,
+    /// The type of its values.
+    #[serde(rename = "type")]
+    pub data_type: DataType,
+    /// A missing member counts as NULL.
+    pub not_null: bool,
+}
+
+impl Column {
+    /// A column that may be NULL.
+    #[must_use]
+    pub fn new(name: impl Into<String>, data_type: DataType) -> Self {
+        Self { name: name.into(), data_type, not_null: false }
+    }
+}
+
+impl Schema {
+    /// Makes the key's columns NOT NULL.
+    #[must_use]
+    pub fn new(mut columns: Vec<Column>, key: Vec<String>) -> Self {
+        for column in &mut columns {
+            column.not_null |= key.contains(&column.name);
+        }
+        Self { columns, key, ..Self::default() }
+    }
+
+    /// The column of this name.
+    #[must_use]
+    pub fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// At least the size of its stored form, unless names need escapes.
+    pub(crate) fn bytes(&self) -> usize {
+        let names = self.columns.iter().map(|column| &column.name).chain(&self.key);
+        names.chain(&self.source).chain(&self.envelope).map(|name| name.len() + 64).sum()
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), Refusal> {
+        let bytes = self.bytes();
+        if bytes > SCHEMA_BYTES_MAX {
+            let detail = format!("the schema has {bytes} bytes; the limit is {SCHEMA_BYTES_MAX}");
+            return Err(Refusal::new(Code::LimitExceeded, detail));
+        }
+        let (mut names, mut key) = (BTreeSet::new(), BTreeSet::from_iter(&self.key));
+        if key.len() < self.key.len() {
+            return Err(malformed("the key repeats a column"));
+        }
+        let is_declared = self.source.is_none();
+        for Column { name, data_type, not_null } in &self.columns {
+            let is_key = key.remove(name);
+            let problem = match data_type {
+                _ if name.is_empty() || !names.insert(name) => "needs a name of its own",
+                _ if is_key && !not_null => "is in the key, so it must be not null",
+                DataType::Unknown(_) => "has an unknown type",
+                DataType::Array(_) if is_declared => "cannot be an array; use json",
+                DataType::Real | DataType::Double | DataType::Json if is_key && is_declared => {
+                    "cannot be in the key, because equal values have several spellings"
+                }
+                _ => continue,
+            };
+            return Err(malformed(format!("column {name:?} ({data_type}) {problem}")));
+        }
+        match key.first() {
+            Some(name) => Err(malformed(format!("the key's column {name:?} does not exist"))),
+            None if self.columns.is_empty() && is_declared => Err(malformed("there is no column")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that every row of `earlier` fits this schema, under the same key.
+    #[doc(hidden)]
+    pub fn check_extends(&self, earlier: &Self) -> Result<(), Refusal> {
+        if self.key != earlier.key {
+            return Err(mismatch(format!(
+                "the key {:?} cannot become {:?}",
+                earlier.key, self.key
+            )));
+        }
+        let mut columns = self.columns.iter();
+        for old in &earlier.columns {
+            let problem = match columns.next().filter(|new| new.name == old.name) {
+                None => "be removed, renamed or moved".to_owned(),
+                Some(new) if !new.data_type.includes(&old.data_type) => {
+                    format!("change from {} to {}", old.data_type, new.data_type)
+                }
+                Some(new) if new.not_null && !old.not_null => "become not null".to_owned(),
+                Some(_) => continue,
+            };
+            return Err(mismatch(format!("column {:?} cannot {problem}", old.name)));
+        }
+        match columns.find(|added| added.not_null) {
+            Some(added) => {
+                Err(mismatch(format!("the new column {:?} must allow null", added.name)))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// The conflict key with which a source writes its typed streams. A policy grants it only to the source's
+/// admins, and ingesters that do not know stored keys never send it.
+#[doc(hidden)]
+#[must_use]
+pub fn source_key(source: &str) -> Vec<u8> {
+    format!("ingest/{source}/rows").into_bytes()
+}
+
+fn malformed(detail: impl Into<String>) -> Refusal {
+    Refusal::new(Code::Malformed, format!("invalid schema: {}", detail.into()))
+}
+
+pub(crate) fn mismatch(detail: impl Into<String>) -> Refusal {
+    Refusal::new(Code::SchemaMismatch, detail.into())
+}
+
+/// A value for an error message.
+fn excerpt(text: &str) -> String {
+    const CHARS_MAX: usize = 60;
+    let shown = text.chars().take(CHARS_MAX).map(|c| if c.is_control() { '?' } else { c });
+    shown.chain(text.chars().nth(CHARS_MAX).map(|_| '…')).collect()
+}

@@ -1,0 +1,146 @@
+//! Checks the records of typed streams.
+
+use core::cell::LazyCell;
+use core::fmt;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::types::Literal;
+use super::{Column, Schema, excerpt, key, mismatch};
+use crate::Refusal;
+use crate::record::{Op, RecordRef};
+use crate::table::is_truncate;
+
+/// A longer search for a member builds an index.
+const SEARCHED_COLUMNS_MAX: usize = 32;
+
+/// Collects the JSON of a row's members, by column.
+struct Members<'a>(&'a Schema);
+
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Schema {
+    /// Checks a record of any writer but the stream's source.
+    #[doc(hidden)]
+    pub fn check_record(&self, record: &RecordRef<'_>) -> Result<(), Refusal> {
+        if let Some(source) = &self.source {
+            return Err(mismatch(format!(
+                "only a current ingester of the source {source:?} writes its rows"
+            )));
+        }
+        if is_truncate(record) {
+            return Ok(());
+        }
+        if record
+            .headers()
+            .any(|header| matches!(header, (b"partial", b"columns") | (b"action", b"U" | b"D")))
+        {
+            return Err(mismatch(
+                "it takes only whole rows, without the headers of captured changes",
+            ));
+        }
+        let expected = match record.op {
+            Op::Delete if self.key.is_empty() => {
+                return Err(mismatch("it has no key to delete by"));
+            }
+            _ if self.key.is_empty() => return self.check_row(record.value).map(drop),
+            Op::Delete => {
+                self.stored_key(key::decode(record.key).unwrap_or_default().as_bytes()).ok()
+            }
+            _ => Some(self.check_row(record.value)?.into()),
+        };
+        match expected {
+            Some(expected) if expected == record.key => Ok(()),
+            Some(expected) if key::is_stored(record.key) => {
+                let show = |stored| excerpt(&key::decode(stored).unwrap_or_default());
+                let (given, own) = (show(record.key), show(&expected));
+                Err(mismatch(format!(
+                    "the key is {given}, but the columns {:?} are {own}",
+                    self.key
+                )))
+            }
+            _ => Err(mismatch(
+                "this client cannot write the keys of a typed table; use `millrace table`, the API, \
+                 Kafka or a current SDK",
+            )),
+        }
+    }
+
+    /// Returns the row's stored key.
+    fn check_row(&self, row: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let mut parser = serde_json::Deserializer::from_slice(row);
+        let invalid = |error: serde_json::Error| {
+            let (shown, at) = (excerpt(&String::from_utf8_lossy(row)), error.column());
+            mismatch(format!("the row is not a JSON object, at character {at}: {shown}"))
+        };
+        let members = parser.deserialize_map(Members(self)).map_err(invalid)??;
+        parser.end().map_err(invalid)?;
+        let values = || self.columns.iter().zip(members.iter().map(|json| json.unwrap_or("null")));
+        for (column, json) in values() {
+            if json == "null" {
+                if column.not_null {
+                    return Err(mismatch(format!("column {:?} must not be null", column.name)));
+                }
+            } else if !Literal::new(json).is_some_and(|value| column.data_type.accepts(&value)) {
+                return Err(column.refuse(json));
+            }
+        }
+        let mut stored = Vec::new();
+        for (column, json) in
+            self.key.iter().filter_map(|name| values().find(|of| of.0.name == *name))
+        {
+            self.encode_value(column, json, &mut stored)?;
+        }
+        Ok(stored)
+    }
+}
+
+impl Column {
+    pub(super) fn refuse(&self, json: &str) -> Refusal {
+        let Self { name, data_type, .. } = self;
+        mismatch(format!(
+            "column {name:?} takes {data_type}{}, not {}",
+            data_type.hint(),
+            excerpt(json)
+        ))
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'_> {
+    type Value = Result<Vec<Option<&'de str>>, Refusal>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let columns = &self.0.columns;
+        let (mut result, mut next) = (Ok(vec![None; columns.len()]), 0);
+        let by_name =
+            LazyCell::new(|| BTreeMap::from_iter(columns.iter().map(|of| &*of.name).zip(0..)));
+        while let Some((Name(name), json)) = map.next_entry::<_, &RawValue>()? {
+            let Ok(members) = &mut result else { continue };
+            // Most rows have the schema's order.
+            let near = (next..columns.len())
+                .chain(0..next)
+                .take(SEARCHED_COLUMNS_MAX)
+                .find(|at| columns[*at].name == name);
+            let problem = match near.or_else(|| by_name.get(&*name).copied()) {
+                None => "does not exist",
+                Some(at) if members[at].is_some() => "is in the row twice",
+                Some(at) => {
+                    members[at] = Some(json.get());
+                    next = at + 1;
+                    continue;
+                }
+            };
+            result = Err(mismatch(format!("column {:?} {problem}", excerpt(&name))));
+        }
+        Ok(result)
+    }
+}
