@@ -145,6 +145,7 @@ impl CatalogView {
             exclude_lower(self.get(), first.stream, &mut transaction.request);
         }
         transaction.definitions.iter().try_for_each(|entry| self.get().check(entry))?;
+        crate::schemas::check(self.get(), transaction)?;
         self.unknown(transaction).map_or(Ok(()), |stream| Err(self.refusal_of_unknown(stream)))
     }
 }
@@ -179,6 +180,7 @@ impl Proxy {
         if !needs_replay
             && transaction.definitions.is_empty()
             && self.catalog.unknown(&transaction).is_none()
+            && crate::schemas::check(self.catalog.get(), &transaction).is_ok()
         {
             self.pass_gate(cx, transaction);
             return CatalogCheck::Open;

@@ -75,6 +75,7 @@ mod read_version;
 mod reply;
 mod resend;
 mod resolve;
+mod schemas;
 mod settle;
 mod stall;
 mod status;

@@ -21,13 +21,18 @@ fn deleted() -> (World, Catalog) {
     (world, catalog)
 }
 
-fn fresh(world: &mut World, number: u64, stream: StreamId, record: Record) -> CommitRequest {
+pub(super) fn fresh(
+    world: &mut World,
+    number: u64,
+    stream: StreamId,
+    record: Record,
+) -> CommitRequest {
     let read_version = world.read_version(client(0), 0, 100 + number);
     with_records(CommitRequest { read_version, ..request(number) }, &[(stream, vec![record])])
 }
 
 /// The second proxy's verdict, which must wait for the catalog.
-fn after_catching_up(world: &mut World, request: &CommitRequest) -> CommitOutcome {
+pub(super) fn after_catching_up(world: &mut World, request: &CommitRequest) -> CommitOutcome {
     world.send(client(1), 1, request.clone());
     world.run_for(20);
     assert_eq!(world.outcome(client(1), request.request), None);

@@ -8,6 +8,7 @@ mod lanes;
 mod log;
 mod outcomes;
 mod random;
+mod schemas;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -83,7 +83,8 @@ fn streams_of(range: KeyRange<'_>) -> Option<RangeInclusive<u64>> {
 
 fn source_of(key: &[u8]) -> Option<&str> {
     let (stream, last) = str::from_utf8(key).ok()?.rsplit_once('/')?;
-    (stream.starts_with("ingest/") && matches!(last, "owner" | "position")).then_some(stream)
+    (stream.starts_with("ingest/") && matches!(last, "owner" | "position" | "rows"))
+        .then_some(stream)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cli_support::escape;
 use common::catalog::{Entry, Kind, PREFIX_STREAMS};
 use common::internal::NewStream;
+use common::internal::PropertyChange;
 use common::message::{CommitRequest, Pulled};
 use common::record::{Record, records};
 use common::retention::{Change, Subject, Value};
@@ -150,7 +151,7 @@ impl<'a> Judge<'a> {
 
     fn commit(&mut self, request: &CommitRequest) -> Checked {
         match NewStream::from_request(request) {
-            Some(NewStream { name, kind: Kind::Internal })
+            Some(NewStream { name, kind: Kind::Internal, properties: None })
                 if name
                     .strip_prefix(PREFIX_STREAMS)
                     .is_some_and(|of| self.grants.reads_prefix(of)) => {}
@@ -191,7 +192,10 @@ impl<'a> Judge<'a> {
 
     fn entry(&mut self, entry: Entry) -> Checked {
         if entry.compression.is_some() {
-            return self.stream(Admin, entry.stream);
+            return match &entry.properties {
+                Some(change) => self.properties(entry.stream, change),
+                None => self.stream(Admin, entry.stream),
+            };
         }
         let alias_of = entry.key.strip_prefix(ALIAS_PREFIX).and_then(|alias| alias.split_once('.'));
         let alias_of = alias_of.and_then(|(id, _)| id.parse().ok()).map(StreamId);
@@ -212,6 +216,20 @@ impl<'a> Judge<'a> {
         }
         self.created.insert(entry.stream, (name.clone(), entry.kind));
         Ok(())
+    }
+
+    /// A source describes and marks the streams that it writes.
+    fn properties(&mut self, stream: StreamId, change: &PropertyChange) -> Checked {
+        if let Some(schema) = &change.schema {
+            match &schema.source {
+                Some(source) => self.named(Admin, &format!("ingest/{source}"), 0)?,
+                None => self.stream(Admin, stream)?,
+            }
+        }
+        if let Some((source, _)) = change.writer.as_ref().filter(|of| of.0.starts_with("ingest/")) {
+            self.named(Admin, source, 0)?;
+        }
+        self.stream(Write, stream)
     }
 
     fn change(&mut self, change: &Change) -> Checked {

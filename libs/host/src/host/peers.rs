@@ -274,9 +274,18 @@ impl Peers {
         self.waiting_hellos.take().unwrap_or_default()
     }
 
-    pub(super) fn node_without_zstd(&self) -> Option<NodeId> {
-        let mut nodes = self.last_protocols.iter();
-        nodes.find(|(_, protocol)| **protocol < wire::ZSTD_PROTOCOL).map(|(node, _)| *node)
+    /// A node whose last release lacks a feature that the commit turns on, and that feature.
+    pub(super) fn node_too_old_for(
+        &self,
+        request: &common::message::CommitRequest,
+    ) -> Option<(NodeId, &'static str)> {
+        let (&node, &protocol) =
+            self.last_protocols.iter().min_by_key(|(_, protocol)| **protocol)?;
+        if protocol < wire::ZSTD_PROTOCOL && common::transaction::changes_compression(request) {
+            return Some((node, "compression"));
+        }
+        (protocol < wire::SCHEMA_PROTOCOL && common::internal::creates_typed(request))
+            .then_some((node, "typed tables"))
     }
 
     /// Whether these nodes and all linked ones are known to speak `protocol`.

@@ -168,10 +168,9 @@ impl Shell {
             );
         }
         if let Message::CommitRequest(request) = &mut envelope.message
-            && let Some(old) = self.peers.node_without_zstd()
-            && common::transaction::changes_compression(request)
+            && let Some((old, feature)) = self.peers.node_too_old_for(request)
         {
-            let why = format!("{old} last ran a release without compression; upgrade it first");
+            let why = format!("{old} last ran a release without {feature}; upgrade it first");
             **request =
                 common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
         }

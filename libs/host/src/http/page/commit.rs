@@ -46,7 +46,8 @@ async fn read(
             all.filter(|(name, _)| grants.as_ref().is_none_or(|grants| grants.reads(name)));
         BTreeMap::from_iter(allowed.map(|(name, id)| (id, name.to_owned())))
     };
-    let (names, version) = (client.handle().catalog(readable).await?, Version(selection.version));
+    let catalog = client.handle().catalog(Catalog::clone).await?;
+    let (names, version) = (readable(&catalog), Version(selection.version));
     let latest = client.read_version().await?;
     let (mut records, mut total, mut trimmed_streams) = (Vec::new(), 0, 0);
     for streams in Vec::from_iter(names.keys().copied()).chunks(streams_max) {
@@ -70,7 +71,7 @@ async fn read(
             total += run.end_offset().0 - run.offset.0;
             for record in run.records().take(RUN_RECORDS_MAX.min(RECORDS_MAX - records.len())) {
                 let (offset, record) = record?;
-                records.push_mut(render(&run, offset, &record))["stream"] =
+                records.push_mut(render(&catalog, &run, offset, &record))["stream"] =
                     json!(names[&run.stream]);
             }
         }

@@ -218,7 +218,7 @@ function showSelection() {
   fill("records", note(hasSelection() ? "Loading." : "Select a stream."));
 }
 
-function showRecords({ stream, kind, records, first_offset, next_offset }) {
+function showRecords({ stream, kind, columns: schema, records, first_offset, next_offset }) {
   const [first, end] = records.length ? [records.at(-1).offset, records[0].offset + 1] : [next_offset, next_offset];
   const isLatest = !["offset", "version", "time_ms"].some((key) => key in selection());
   // Fewer records fit a page if they are large.
@@ -232,12 +232,16 @@ function showRecords({ stream, kind, records, first_offset, next_offset }) {
   );
   const empty = isLatest ? "The stream holds no records." : "No records from there on.";
   const columns = [...recordColumns(), ["Commit", "number", commitLink]];
-  fill("records", table(isLatest ? records : records.reverse(), columns, empty));
+  fill("records", schemaNote(schema), table(isLatest ? records : records.reverse(), columns, empty));
 }
 
-function showRows({ stream, rows, next }) {
+function schemaNote(columns) {
+  return columns ? note(`Columns: ${columns}`) : "";
+}
+
+function showRows({ stream, columns, rows, next }) {
   fill("links", next ? link("Next", { view: "rows", stream, next }) : "", link("Changes", { stream }));
-  fill("records", table(rows, [
+  fill("records", schemaNote(columns), table(rows, [
     ["Key", "bytes", (row) => row.key],
     ["Value", "bytes", (row) => row.value],
     ["Size", "number", (row) => size(row.key_bytes + row.value_bytes)],

@@ -37,14 +37,17 @@ pub(super) async fn list(call: Call) -> Result<Value, Failure> {
 }
 
 /// By name only, and no internal streams: they hold the data of other streams and of Kafka groups.
-pub(super) async fn find(client: &Client, name: &str) -> Result<(StreamId, Kind), Failure> {
+pub(super) async fn find(
+    client: &Client,
+    name: &str,
+) -> Result<(StreamId, Kind, Catalog), Failure> {
     if name.len() > NAME_BYTES_MAX {
         let detail = format!("stream has {} bytes; the limit is {NAME_BYTES_MAX}", name.len());
         return Err(Failure::of(Code::BadName, detail));
     }
     let find = |catalog: Catalog| {
         let stream = catalog.find(name)?;
-        Some((stream, catalog.kind(stream).filter(|kind| *kind != Kind::Internal)?))
+        Some((stream, catalog.kind(stream).filter(|kind| *kind != Kind::Internal)?, catalog))
     };
     let unknown = || Failure::of(Code::UnknownStream, format!("there is no stream {name:?}"));
     find(client.handle().look_up(vec![Selector::Name(name.to_owned())]).await?).ok_or_else(unknown)
@@ -52,7 +55,7 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<(StreamId, Kind)
 
 /// Newest first.
 async fn read(client: Client, selection: Selection) -> Result<Value, Failure> {
-    let (stream, kind) = find(&client, &selection.stream).await?;
+    let (stream, kind, catalog) = find(&client, &selection.stream).await?;
     let state = client.describe_at([stream], client.read_version().await?).await?.remove(0);
     let (after, first) = seek(&client, &state, &selection).await?;
     let (mut through, mut bytes, mut records) = (after, 0, VecDeque::new());
@@ -72,7 +75,7 @@ async fn read(client: Client, selection: Selection) -> Result<Value, Failure> {
             for record in run.records() {
                 let (offset, record) = record?;
                 if offset >= first && records.len() < RECORDS_MAX {
-                    records.push_front(render(&run, offset, &record));
+                    records.push_front(render(&catalog, &run, offset, &record));
                 }
             }
         }
@@ -80,6 +83,7 @@ async fn read(client: Client, selection: Selection) -> Result<Value, Failure> {
     Ok(json!({
         "stream": selection.stream,
         "kind": kind.name(),
+        "columns": columns(&catalog, stream),
         "first_offset": state.first_offset.0,
         "next_offset": state.next_offset.0,
         "records": records,
@@ -121,7 +125,12 @@ async fn seek(
     Ok((after.min(state.last_version).max(state.trimmed_through), first))
 }
 
-pub(super) fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) -> Value {
+pub(super) fn render(
+    catalog: &Catalog,
+    run: &RecordRun,
+    offset: Offset,
+    record: &RecordRef<'_>,
+) -> Value {
     let headers = record.headers().take(HEADERS_MAX).map(|(name, value)| [text(name), text(value)]);
     json!({
         "offset": offset.0,
@@ -129,13 +138,23 @@ pub(super) fn render(run: &RecordRun, offset: Offset, record: &RecordRef<'_>) ->
         "index": run.position.index,
         "commit_time_us": run.commit_time.0,
         "op": record.op.name(),
-        "key": text(record.key),
+        "key": key_text(catalog, run.stream, record.key),
         "key_bytes": record.key.len(),
         "value": text(record.value),
         "value_bytes": record.value.len(),
         "headers": headers.collect::<Vec<_>>(),
         "header_count": record.headers().count(),
     })
+}
+
+pub(super) fn columns(catalog: &Catalog, stream: StreamId) -> Option<String> {
+    catalog.schema(stream).map(|schema| escape::bytes(schema.to_string().as_bytes()))
+}
+
+pub(super) fn key_text(catalog: &Catalog, stream: StreamId, key: &[u8]) -> String {
+    catalog
+        .key_schema(stream)
+        .map_or_else(|| text(key), |_| text(&common::schema::key::to_json(key)))
 }
 
 /// Shows control characters and invalid UTF-8 as `\xNN`, like `millrace pull`.

@@ -8,7 +8,7 @@ use common::message::{ReadRows, RowQuery};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::records::{READ_BYTES_MAX, find, text};
+use super::records::{READ_BYTES_MAX, columns, find, key_text, text};
 use super::{Call, Failure};
 
 const ROWS_MAX: u64 = 20;
@@ -33,12 +33,16 @@ async fn read(
     client: Client,
     Selection { stream, key, next }: Selection,
 ) -> Result<Value, Failure> {
-    let (table, Kind::Table) = find(&client, &stream).await? else {
+    let (table, Kind::Table, catalog) = find(&client, &stream).await? else {
         return Err(Failure::of(Code::WrongKind, format!("{stream:?} is not a table")));
     };
     let begin = next.map_or(Ok(key.into_bytes()), |next| BASE64.decode(next));
     let begin = begin.map_err(|error| Failure::of(Code::Malformed, format!("next: {error}")))?;
-    let (mut query, version) = (RowQuery::range(begin.into(), None), client.read_version().await?);
+    let begin = match catalog.key_schema(table) {
+        Some(schema) => schema.stored_bound(&begin).map_err(client::Error::from)?,
+        None => begin.into(),
+    };
+    let (mut query, version) = (RowQuery::range(begin, None), client.read_version().await?);
     (query.rows_max, query.bytes_max) = (ROWS_MAX, READ_BYTES_MAX);
     let page = client.handle().read_rows(ReadRows::new(table, version, query.clone())).await?;
     let next = page.rows.last().filter(|_| page.has_more).map(|last| {
@@ -47,7 +51,7 @@ async fn read(
     });
     let rows = page.rows.iter().map(|row| {
         json!({
-            "key": text(&row.key),
+            "key": key_text(&catalog, table, &row.key),
             "key_bytes": row.key.len(),
             "value": text(&row.value),
             "value_bytes": row.value.len(),
@@ -55,5 +59,11 @@ async fn read(
             "index": row.position.index,
         })
     });
-    Ok(json!({"stream": stream, "version": version.0, "rows": Vec::from_iter(rows), "next": next}))
+    Ok(json!({
+        "stream": stream,
+        "columns": columns(&catalog, table),
+        "version": version.0,
+        "rows": Vec::from_iter(rows),
+        "next": next,
+    }))
 }
