@@ -13,7 +13,18 @@ use crate::transaction::{Attempts, Options};
 
 /// The fields of `millrace.Record`, with the stream's id for its name.
 type RecordFields = (u64, u64, u16, u8, Bytes, Bytes, Option<i64>, Vec<(Bytes, Bytes)>);
-type BatchFields = (u64, u64, Vec<RecordFields>, bool, Vec<(u64, String)>, Vec<u64>);
+type BatchFields = (
+    u64,
+    u64,
+    Vec<RecordFields>,
+    bool,
+    Vec<(u64, String)>,
+    Vec<u64>,
+    bool,
+    Vec<(u64, SchemaFields)>,
+);
+type SchemaFields =
+    (Vec<(String, String, bool)>, Vec<String>, u64, bool, Option<String>, Option<String>);
 
 #[pyclass(frozen, module = "millrace._native")]
 pub(crate) struct Reader(Exclusive<Batches>);
@@ -159,7 +170,15 @@ fn batch_fields(batch: sdk::Batch) -> BatchFields {
     let records = batch.records.into_iter().map(record_fields).collect();
     let created = batch.created.into_iter().map(|(id, name)| (id.0, name)).collect();
     let deleted = batch.deleted.into_iter().map(|id| id.0).collect();
-    (batch.version.0, batch.commit_time.0, records, batch.may_be_partial, created, deleted)
+    let schemas = batch.schemas.iter().map(|(id, schema)| (id.0, schema_fields(schema))).collect();
+    let sdk::Batch { version, commit_time, may_be_partial, is_unfinished, .. } = batch;
+    (version.0, commit_time.0, records, may_be_partial, created, deleted, is_unfinished, schemas)
+}
+
+pub(crate) fn schema_fields(schema: &sdk::Schema) -> SchemaFields {
+    let sdk::Schema { columns, key, revision, is_typed, source, envelope, .. } = schema.clone();
+    let columns = columns.into_iter().map(|of| (of.name, of.data_type.into(), of.not_null));
+    (columns.collect(), key, revision, is_typed, source, envelope)
 }
 
 pub(crate) fn record_fields(delivered: sdk::Delivered) -> RecordFields {

@@ -13,7 +13,9 @@ use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::connection::{Connection, Handle};
-use crate::consume::{Checkpointer, Feed, FilterTerms, Reader, Service, Start, record_fields};
+use crate::consume::{
+    Checkpointer, Feed, FilterTerms, Reader, Service, Start, record_fields, schema_fields,
+};
 use crate::convert::{Data, Failure, Result, Timeout};
 use crate::transaction::{Attempts, Options};
 
@@ -71,17 +73,35 @@ pub(crate) fn connect(
 
 #[pymethods]
 impl Database {
-    fn table(&self, name: String, create: bool) -> Result<Call> {
+    fn table(&self, name: String, create: bool, columns: Option<String>) -> Result<Call> {
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
-            let table =
-                if create { db.table(&name).await? } else { db.existing_table(&name).await? };
+            let table = match columns {
+                Some(columns) => db.typed_table(&name, &parse_schema(&columns)?).await?,
+                None if create => db.table(&name).await?,
+                None => db.existing_table(&name).await?,
+            };
             Ok(Table { stream: table.stream().clone(), handle: connection.handle(table) })
         })
     }
 
-    fn stream(&self, name: String) -> Result<Call> {
-        self.0.call(|db| async move { Ok(Stream(db.stream(&name).await?)) })
+    fn stream(&self, name: String, columns: Option<String>) -> Result<Call> {
+        self.0.call(|db| async move {
+            Ok(Stream(match columns {
+                Some(columns) => db.typed_stream(&name, &parse_schema(&columns)?).await?,
+                None => db.stream(&name).await?,
+            }))
+        })
+    }
+
+    fn schema(&self, stream: Source) -> Result<Call> {
+        self.0
+            .call(|db| async move { Ok(db.schema(&stream.0).await?.as_deref().map(schema_fields)) })
+    }
+
+    fn set_schema(&self, stream: Source, columns: &str) -> Result<Call> {
+        let schema = parse_schema(columns)?;
+        self.0.call(|db| async move { Ok(db.set_schema(&stream.0, &schema).await?) })
     }
 
     fn streams(&self) -> Result<Call> {
@@ -192,9 +212,11 @@ impl Database {
         offset: Option<u64>,
         follow: bool,
         terms: FilterTerms,
+        annotate: bool,
     ) -> Result<Call> {
         let options = PullOptions::new().start(start.into()).filter(terms.into());
         let options = offset.map(Offset).into_iter().fold(options, PullOptions::offset);
+        let options = if annotate { options.annotate() } else { options };
         let options = if follow { options.follow() } else { options };
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
@@ -211,12 +233,13 @@ impl Database {
         start: Start,
         prefix: Option<String>,
         watermarks: Option<Timeout>,
-        deletions: (u64, bool),
+        choices: (u64, bool, bool),
     ) -> Result<Call> {
-        let (skip_deleted_through, continues) = deletions;
+        let (skip_deleted_through, continues, annotate) = choices;
         let options = SubscribeOptions::new()
             .start(start.into())
             .skip_deleted_through(Version(skip_deleted_through));
+        let options = if annotate { options.annotate() } else { options };
         let options = if continues { options.continue_after_deletions() } else { options };
         let options = prefix.into_iter().fold(options, SubscribeOptions::prefix);
         let options = watermarks
@@ -339,6 +362,10 @@ impl FromPyObject<'_, '_> for Source {
             Err(PyTypeError::new_err(format!("expected a Stream or a Table, not {found}")))
         }
     }
+}
+
+fn parse_schema(columns: &str) -> sdk::Result<sdk::Schema> {
+    Ok(columns.parse()?)
 }
 
 fn borrowed(streams: &[Source]) -> Vec<&sdk::Stream> {

@@ -113,6 +113,12 @@ impl From<client::Error> for Error {
     }
 }
 
+impl From<common::Refusal> for Error {
+    fn from(refusal: common::Refusal) -> Self {
+        client::Error::from(refusal).into()
+    }
+}
+
 impl core::error::Error for Error {}
 
 impl fmt::Display for Error {

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
 pub use crate::retry::{Combiner, DirectAttempt, RemoteAttempt};
+pub use crate::schema::new_typed;
 pub use crate::table::add_each;
 pub use crate::transaction::ReadRange;
 use crate::{Clock, Code, Database, Error, Result, Stream, StreamId, Table, lock};
@@ -44,13 +45,29 @@ impl Database {
     }
 
     pub async fn find_all(&self, names: &[String]) -> Result<Vec<Stream>> {
+        self.find_with_internal(names, |_| false).await
+    }
+
+    /// Also finds `ingest/SOURCE/state`, which users may read but not change.
+    pub async fn find_readable(&self, names: &[String]) -> Result<Vec<Stream>> {
+        self.find_with_internal(names, |name| {
+            name.starts_with("ingest/") && name.ends_with("/state")
+        })
+        .await
+    }
+
+    async fn find_with_internal(
+        &self,
+        names: &[String],
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<Vec<Stream>> {
         names.iter().try_for_each(|name| check_name(name)).map_err(client::Error::from)?;
         let selectors = names.iter().cloned().map(Selector::Name).collect();
         let catalog = self.look_up(selectors).await?;
         let found = names.iter().map(|name| catalog.find(name).map(|id| (id, catalog.kind(id))));
         let streams = names.iter().zip(found).map(|(name, found)| match found {
-            Some((id, Some(kind))) if kind != Kind::Internal => {
-                Ok(Stream::new(self, id, name, kind))
+            Some((id, Some(kind))) if kind != Kind::Internal || is_wanted(name) => {
+                Ok(Stream::new(self, id, name, kind).with_schema_in(&catalog))
             }
             _ => Err(Error::new(
                 Code::UnknownStream,

@@ -21,6 +21,7 @@
 //! | To | Use |
 //! |---|---|
 //! | read and write keyed rows | [`Database::table`], [`Database::run`], [`Transaction`] |
+//! | give rows columns and types | [`Database::typed_table`], [`Database::schema`] |
 //! | write and read events | [`Database::stream`], [`Database::append`], [`Database::pull`] |
 //! | resume where a consumer stopped | [`Database::subscribe`], [`Database::wait_applied`] |
 //! | keep state in a database of your own | [`Database::service`], [`Service`], [`Feed`] |
@@ -35,6 +36,7 @@ mod error;
 pub mod gateway;
 mod range;
 mod retry;
+mod schema;
 mod stream;
 mod table;
 mod transaction;
@@ -42,6 +44,8 @@ mod transaction;
 pub use bytes::Bytes;
 pub use client::Delivered;
 pub use common::record::{Op, Record};
+#[doc(inline)]
+pub use common::schema::{Column, DataType, Schema};
 pub use common::{
     Code, Filter, Offset, Position, StreamId, TimeKind, TimeRange, Version, WallTime,
 };

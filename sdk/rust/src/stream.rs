@@ -4,14 +4,14 @@ use core::ops::Range;
 use core::time::Duration;
 use std::sync::{Arc, Weak};
 
-use common::catalog::{Kind, is_under_prefix};
+use common::catalog::{Catalog, Kind, is_under_prefix};
 use common::internal::Selector;
 use common::message::{Place, StreamState};
 use common::retention::Policy;
 
 use crate::database::Shared;
 use crate::{
-    Code, Committed, Database, Error, Offset, Result, RunOptions, StreamId, Version, lock,
+    Code, Committed, Database, Error, Offset, Result, RunOptions, Schema, StreamId, Version, lock,
 };
 
 /// A named sequence of records, valid with the [`Database`] that opened it.
@@ -20,6 +20,8 @@ pub struct Stream {
     pub(crate) id: StreamId,
     pub(crate) name: Arc<str>,
     pub(crate) kind: Kind,
+    /// As of when it was opened. A plain stream may have been opened without it.
+    pub(crate) schema: Option<Arc<Schema>>,
     database: Weak<Shared>,
 }
 
@@ -73,7 +75,11 @@ impl Stream {
     }
 
     pub(crate) fn new(db: &Database, id: StreamId, name: &str, kind: Kind) -> Self {
-        Self { id, name: name.into(), kind, database: Arc::downgrade(&db.0) }
+        Self { id, name: name.into(), kind, schema: None, database: Arc::downgrade(&db.0) }
+    }
+
+    pub(crate) fn with_schema_in(self, catalog: &Catalog) -> Self {
+        Self { schema: catalog.schema(self.id).cloned(), ..self }
     }
 
     /// In another cluster, the same id is another stream.
@@ -106,7 +112,9 @@ impl Database {
         let catalog = self.look_up(vec![Selector::Prefix(prefix.to_owned())]).await?;
         let found = catalog.with_prefix(prefix).filter(|(_, id)| catalog.is_under(*id, prefix));
         Ok(found
-            .filter_map(|(name, id)| Some(Stream::new(self, id, name, catalog.kind(id)?)))
+            .filter_map(|(name, id)| {
+                Some(Stream::new(self, id, name, catalog.kind(id)?).with_schema_in(&catalog))
+            })
             .collect())
     }
 

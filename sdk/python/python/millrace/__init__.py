@@ -13,11 +13,13 @@ from ._errors import (
 )
 from ._native import Stream, Table
 from ._results import Batch, Committed, Page, Record, Retention, Update
+from ._schema import Column, Schema
 
 __version__ = _native.VERSION
 __all__ = [
     "Batch",
     "ClosedError",
+    "Column",
     "Committed",
     "Conflict",
     "ConflictError",
@@ -30,6 +32,7 @@ __all__ = [
     "Pull",
     "Record",
     "Retention",
+    "Schema",
     "Service",
     "Stream",
     "Subscription",

@@ -178,6 +178,8 @@ class Database(_Runner, _Closing):
 
     table = _method(aio.Database.table)
     stream = _method(aio.Database.stream)
+    schema = _method(aio.Database.schema)
+    set_schema = _method(aio.Database.set_schema)
     streams = _method(aio.Database.streams)
     streams_with_prefix = _method(aio.Database.streams_with_prefix)
     append = _method(aio.Database.append)

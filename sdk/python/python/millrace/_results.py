@@ -10,6 +10,7 @@ from typing import Generic, Literal, TypeVar
 from . import _native
 from ._arguments import EPOCH
 from ._native import Stream, Table
+from ._schema import Schema, decode_schema
 
 T = TypeVar("T")
 Op = Literal["append", "put", "delete"]
@@ -73,6 +74,10 @@ class Batch:
     """The streams that this version adds to a subscription by prefix."""
     deleted: tuple[str, ...] = ()
     """Those that it deletes, with `continue_after_deletions`."""
+    is_unfinished: bool = False
+    """With `annotate`: a stream is in the middle of a source transaction or snapshot of several commits."""
+    schemas: dict[str, Schema] = field(default_factory=dict)
+    """With `annotate`: all schemas in the first batch, and then the new ones."""
 
     @property
     def commit_time(self) -> datetime:
@@ -114,11 +119,12 @@ class Decoder:
         self._names = {stream.id: stream.name for stream in streams}
 
     def __call__(self, fields: _native._Batch) -> Batch:
-        version, commit_time_us, rows, may_be_partial, created, deleted = fields
+        version, commit_time_us, rows, may_be_partial, created, deleted, is_unfinished, described = fields
         self._names.update(created)
         records = self.records(rows)
+        schemas = {self._names[stream]: decode_schema(schema) for stream, schema in described}
         new, gone = tuple(name for _, name in created), tuple(self._names.pop(stream) for stream in deleted)
-        return Batch(version, commit_time_us, records, may_be_partial, new, gone)
+        return Batch(version, commit_time_us, records, may_be_partial, new, gone, is_unfinished, schemas)
 
     def records(self, rows: list[_native._Record]) -> list[Record]:
         return [

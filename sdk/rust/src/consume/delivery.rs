@@ -4,9 +4,10 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::Entry;
+use common::catalog::{Entry, Kind};
 use futures_util::{Stream, stream};
 
+use super::annotations::Annotations;
 use super::changes::Changes;
 use super::cursors::Cursors;
 use super::follower::Follower;
@@ -14,7 +15,7 @@ use super::positions::Positions;
 use super::prefix::created_under;
 use super::snapshots::Snapshots;
 use super::{Batch, OnDeletion};
-use crate::{Code, Error, Filter, Result, StreamId, Version, WallTime};
+use crate::{Code, Error, Result, StreamId, Version, WallTime};
 
 pub(super) struct Delivery {
     cursors: Cursors,
@@ -22,6 +23,7 @@ pub(super) struct Delivery {
     /// Until the snapshots are opened.
     positions: Option<Positions>,
     snapshots: Snapshots,
+    annotations: Option<Annotations>,
     /// The rest of one pull.
     pulled: VecDeque<Batch>,
     /// The version and commit time of the last batch.
@@ -35,22 +37,25 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Delivers the versions after `after`. A prefix comes with the streams that are listed beside it, and
-    /// `positions` then includes the catalog.
+    /// Delivers the versions after `after`. A prefix comes with the streams that are listed beside it. With a
+    /// prefix or annotations, `positions` includes the catalog.
     pub(super) fn start(
         cursors: Cursors,
+        streams: &[&crate::Stream],
         positions: Positions,
+        annotations: Option<Annotations>,
         after: Version,
         prefix: Option<(String, BTreeSet<StreamId>)>,
         watermarks: Option<Duration>,
-    ) -> impl Stream<Item = Result<Batch>> {
-        let follower = Follower::new(&cursors.db, positions.starts.clone(), Filter::new());
+    ) -> impl Stream<Item = Result<Batch>> + use<> {
+        let follower = Follower::new(&cursors.db, streams, positions.starts.clone());
         let changes = prefix.clone().map(|(prefix, listed)| Changes::new(prefix, listed));
         let delivery = Self {
             follower: follower.with_changes(changes).with_deletions(cursors.on_deletion),
             cursors,
             positions: Some(positions),
             snapshots: Snapshots::default(),
+            annotations,
             pulled: VecDeque::new(),
             last: (after, WallTime(0)),
             opened: after,
@@ -59,7 +64,8 @@ impl Delivery {
             deletion: None,
         };
         stream::try_unfold(Box::new(delivery), |mut delivery| async move {
-            let batch = delivery.next().await?;
+            let mut batch = delivery.next().await?;
+            delivery.annotations.iter_mut().for_each(|of| of.annotate(&mut batch));
             delivery.last = (batch.version, batch.commit_time);
             Ok(Some((batch, delivery)))
         })
@@ -69,10 +75,19 @@ impl Delivery {
         if let Some(positions) = self.positions.take() {
             self.snapshots = Snapshots::open(&self.cursors.db, &positions).await?;
         }
+        let annotated = self.annotations.as_ref().and_then(Annotations::next_version);
         if let Some(version) = self.snapshots.next_version() {
-            let mut batch = self.next_through(version).await?;
+            let mut batch = self.next_through(version.min(annotated.unwrap_or(version))).await?;
             self.snapshots.fill(&mut batch).await?;
+            self.follower.typed.show_keys(&mut batch.records);
             return Ok(batch);
+        }
+        if let Some(version) = annotated {
+            let batch = self.next_through(version).await?;
+            return Ok(Batch {
+                may_be_partial: batch.version <= self.follower.whole_after,
+                ..batch
+            });
         }
         loop {
             let deadline = self.watermarks.map(|interval| self.cursors.db.deadline(interval));
@@ -122,12 +137,13 @@ impl Delivery {
     /// Queues the batches up to the first one that creates a stream that is not read yet. That version is
     /// pulled again once the stream has a cursor, so no checkpoint passes a stream without one.
     async fn accept(&mut self, batches: Vec<Batch>) -> Result<()> {
-        let Some(prefix) = &self.prefix else {
+        if !self.follower.reads(StreamId::CATALOG) {
             self.pulled = batches.into();
             return Ok(());
-        };
+        }
         let mut new = Vec::new();
         for mut batch in batches {
+            let mut described = Vec::new();
             for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
                 if entry.is_deletion() && new.is_empty() && self.follower.reads(entry.stream) {
@@ -138,17 +154,35 @@ impl Delivery {
                         OnDeletion::Continue => batch.deleted.push(entry.stream),
                     }
                 }
-                if let Some(name) = created_under(&entry, prefix) {
+                if let Some(name) =
+                    self.prefix.as_ref().and_then(|prefix| created_under(&entry, prefix))
+                {
+                    let schema = entry.properties.as_ref().and_then(|of| of.schema.as_ref());
+                    if entry.kind == Kind::Table && schema.is_some_and(|of| of.is_typed) {
+                        self.follower.typed.0.insert(entry.stream);
+                    }
                     if !self.follower.reads(entry.stream) {
                         new.push((entry.stream, batch.version.minus_saturating(1)));
                     }
                     batch.created.push((entry.stream, name.to_owned()));
                 }
+                if self.annotations.is_some()
+                    && entry.properties.is_some()
+                    && self.follower.reads(entry.stream)
+                {
+                    described.push(entry);
+                }
             }
-            let changes_streams = !batch.created.is_empty() || !batch.deleted.is_empty();
+            let changes_streams =
+                !batch.created.is_empty() || !batch.deleted.is_empty() || !described.is_empty();
             if new.is_empty() && (changes_streams || !batch.records.is_empty()) {
                 self.follower.check_not_deleted(&batch)?;
                 batch.deleted.iter().for_each(|id| self.follower.note_deletion(*id, batch.version));
+                if let Some(annotations) = &mut self.annotations {
+                    described
+                        .into_iter()
+                        .for_each(|of| annotations.add(batch.version, batch.commit_time, of));
+                }
                 self.pulled.push_back(batch);
             }
         }

@@ -12,6 +12,7 @@ use common::LIFE_VERSIONS_MAX;
 use super::changes::Changes;
 use super::oldest::{self, Oldest};
 use super::{Batch, OnDeletion, Start};
+use crate::schema::TypedTables;
 use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version};
 
 /// For each stream, the last version that is not read.
@@ -22,8 +23,9 @@ pub(super) struct Follower {
     db: Database,
     starts: Starts,
     /// The latest start of a user's stream. Versions through it may be partial.
-    whole_after: Version,
+    pub(super) whole_after: Version,
     filter: Filter,
+    pub(super) typed: TypedTables,
     /// Everything through here has been returned.
     pub(super) through: Version,
     changes: Option<Changes>,
@@ -45,14 +47,15 @@ struct Round {
 }
 
 impl Follower {
-    pub(super) fn new(db: &Database, starts: Starts, filter: Filter) -> Self {
+    pub(super) fn new(db: &Database, streams: &[&Stream], starts: Starts) -> Self {
         let users = starts.range(StreamId::FIRST_USER..).map(|(_, start)| *start);
         Self {
             db: db.clone(),
             whole_after: users.max().unwrap_or_default(),
             through: starts.values().copied().min().unwrap_or_default(),
             starts,
-            filter,
+            filter: Filter::new(),
+            typed: TypedTables::among(streams),
             changes: None,
             on_deletion: OnDeletion::Fail,
             deletions: VecDeque::new(),
@@ -61,6 +64,10 @@ impl Follower {
             offsets: BTreeMap::new(),
             reader: None,
         }
+    }
+
+    pub(super) fn with_filter(self, filter: Filter) -> Self {
+        Self { filter, ..self }
     }
 
     /// Lets it read in rounds once it has many streams.
@@ -86,7 +93,14 @@ impl Follower {
         let through = pulled.through.min(end);
         let (mut batches, mut offsets) = (Vec::new(), Vec::new());
         for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
-            let records = batch.records().inspect_err(|_| self.reader = None)?;
+            let mut records = batch.records().inspect_err(|_| self.reader = None)?;
+            self.typed.show_keys(&mut records);
+            if self.filters_here() {
+                records.retain(|of| {
+                    of.stream == StreamId::CATALOG
+                        || self.filter.matches_at(&of.record, batch.commit_time)
+                });
+            }
             if self.changes.is_some() {
                 offsets.extend(batch.blocks.iter().map(|block| (block.stream, block.end_offset())));
             }
@@ -165,7 +179,8 @@ impl Follower {
         }
         let known =
             Vec::from_iter(started.iter().filter_map(|id| Some((*id, *self.offsets.get(id)?))));
-        let from = PullFrom::after(started, self.through).filter(self.filter.clone());
+        let from = PullFrom::after(started, self.through);
+        let from = if self.filters_here() { from } else { from.filter(self.filter.clone()) };
         let from =
             known.into_iter().fold(from, |from, (stream, offset)| from.expect(stream, offset));
         let from = if self.reads(StreamId::CATALOG) { from.unlimited() } else { from };
@@ -177,11 +192,17 @@ impl Follower {
         Ok(())
     }
 
+    /// A log server would compare stored keys, and leave out the catalog's records.
+    fn filters_here(&self) -> bool {
+        !self.filter.is_empty() && (!self.typed.0.is_empty() || self.reads(StreamId::CATALOG))
+    }
+
     fn forget_deleted(&mut self) {
         let before = self.through.minus_saturating(LIFE_VERSIONS_MAX);
         while let Some((_, stream)) = self.deletions.pop_front_if(|(at, _)| *at <= before) {
             self.deleted.remove(&stream);
             self.starts.remove(&stream);
+            self.typed.0.remove(&stream);
             self.offsets.remove(&stream);
             if let Some(round) = &mut self.round {
                 round.streams.remove(&stream);

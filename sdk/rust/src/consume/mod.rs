@@ -1,5 +1,6 @@
 //! Reading streams in commit order: once, under a durable cursor, or into a service's own database.
 
+mod annotations;
 mod changes;
 mod cursor_writes;
 mod cursors;
@@ -18,6 +19,8 @@ mod subscribe;
 mod subscription;
 pub(crate) mod topics;
 
+use std::sync::Arc;
+
 pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
 pub use page::{Page, ReadOptions};
@@ -26,7 +29,7 @@ pub use service::Service;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
 
-use crate::{Delivered, StreamId, Version, WallTime};
+use crate::{Delivered, Schema, StreamId, Version, WallTime};
 
 /// The records of one version, over all streams that are read. A transaction is never split across batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +50,11 @@ pub struct Batch {
     /// The streams that this version deletes, in a subscription that
     /// [continues after deletions](SubscribeOptions::continue_after_deletions).
     pub deleted: Vec<StreamId>,
+    /// With [`annotate`](SubscribeOptions::annotate): one of the streams is in the middle of a source
+    /// transaction or a snapshot that takes several commits. Show no results until a batch without it.
+    pub is_unfinished: bool,
+    /// With [`annotate`](SubscribeOptions::annotate): all schemas in the first batch, and then the new ones.
+    pub schemas: Vec<(StreamId, Arc<Schema>)>,
 }
 
 impl Batch {
@@ -58,6 +66,8 @@ impl Batch {
             may_be_partial: false,
             created: Vec::new(),
             deleted: Vec::new(),
+            is_unfinished: false,
+            schemas: Vec::new(),
         }
     }
 }

@@ -9,6 +9,7 @@ use common::message::{Place, StreamState};
 use common::record::RecordRef;
 use futures_util::future::try_join;
 
+use crate::schema::TypedTables;
 use crate::{Bytes, Code, Database, Delivered, Offset, Result, Stream};
 
 const DEFAULT_LIMIT: u64 = 1000;
@@ -76,7 +77,9 @@ impl Database {
                 },
             )
         };
-        self.retrying(read).await
+        let mut page = self.retrying(read).await?;
+        TypedTables::among(&[stream]).show_keys(&mut page.records);
+        Ok(page)
     }
 }
 

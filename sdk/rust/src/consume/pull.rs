@@ -6,12 +6,16 @@ use core::task::{Context, Poll};
 use std::sync::Mutex;
 
 use client::PullFrom;
+use common::catalog::Entry;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
+use super::annotations::Annotations;
 use super::follower::{Follower, Resolved, Starts, resolve};
 use super::{Batch, Start};
-use crate::{Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, lock};
+use crate::{
+    Code, Database, Error, Filter, Offset, Result, Stream, StreamId, Version, WallTime, lock,
+};
 
 /// What [`Database::pull`] reads. The default is every retained record, up to the time of the call.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +25,7 @@ pub struct PullOptions {
     offset: Option<Offset>,
     filter: Filter,
     follows: bool,
+    annotates: bool,
 }
 
 /// A `futures::Stream` of whole versions. It waits through failovers and outages, and ends after an error.
@@ -67,9 +72,22 @@ impl Database {
             Start::Oldest => self.trimmed_streams(&starts, latest).await?,
             _ => Vec::new(),
         };
-        let follower = Follower::new(self, starts, options.filter);
+        let mut annotations = Annotations::default();
+        if options.annotates {
+            let after = starts.values().copied().fold(latest, Version::min);
+            annotations =
+                Annotations::open(self, starts.keys().copied().collect(), after, latest).await?;
+            starts.insert(StreamId::CATALOG, latest);
+        }
+        let follower = Follower::new(self, streams, starts).with_filter(options.filter);
         let end = (!options.follows).then_some(latest);
-        Ok(Pull::new(follower, options.offset.unwrap_or_default(), end, trimmed_streams))
+        Ok(Pull::new(
+            follower,
+            annotations,
+            options.offset.unwrap_or_default(),
+            end,
+            trimmed_streams,
+        ))
     }
 
     /// The streams that had records at or below their floors.
@@ -115,22 +133,31 @@ impl Pull {
 
     fn new(
         follower: Follower,
+        annotations: Annotations,
         first: Offset,
         end: Option<Version>,
         trimmed_streams: Vec<StreamId>,
     ) -> Self {
         let last = end.unwrap_or(Version::MAX);
-        let pulls = stream::try_unfold(follower, move |mut follower| async move {
-            if follower.through >= last {
-                return Result::<_>::Ok(None);
-            }
-            let mut batches = follower.next(end).await?;
-            batches.retain_mut(|batch| {
-                batch.records.retain(|record| record.offset >= first);
-                batch.version <= last && !batch.records.is_empty()
-            });
-            Ok(Some((stream::iter(batches).map(Ok), follower)))
-        });
+        let pulls = stream::try_unfold(
+            (follower, annotations),
+            move |(mut follower, mut annotations)| async move {
+                if follower.through >= last {
+                    return Result::<_>::Ok(None);
+                }
+                let mut batches = follower.next(end).await?;
+                if follower.reads(StreamId::CATALOG) {
+                    take_catalog(&follower, &mut batches, &mut annotations)?;
+                }
+                batches.retain_mut(|batch| {
+                    batch.records.retain(|record| record.offset >= first);
+                    batch.version <= last && !batch.records.is_empty()
+                });
+                let batches =
+                    annotate_through(follower.through.min(last), batches, &mut annotations);
+                Ok(Some((stream::iter(batches).map(Ok), (follower, annotations))))
+            },
+        );
         Self::of(pulls.try_flatten(), trimmed_streams)
     }
 
@@ -140,6 +167,38 @@ impl Pull {
     ) -> Self {
         Self { batches: batches.fuse().boxed().into(), trimmed_streams }
     }
+}
+
+fn take_catalog(
+    follower: &Follower,
+    batches: &mut [Batch],
+    annotations: &mut Annotations,
+) -> Result<()> {
+    for batch in batches {
+        for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
+            let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
+            if follower.reads(entry.stream) {
+                annotations.add(batch.version, batch.commit_time, entry);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Also adds a batch for each version that changes only annotations.
+fn annotate_through(
+    through: Version,
+    batches: Vec<Batch>,
+    annotations: &mut Annotations,
+) -> Vec<Batch> {
+    let mut batches = batches.into_iter().peekable();
+    Vec::from_iter(core::iter::from_fn(|| {
+        let due = annotations.next_version().filter(|version| *version <= through);
+        let next = batches.next_if(|batch| due.is_none_or(|due| batch.version <= due));
+        let mut batch = next.or(due.map(|version| Batch::new(version, WallTime(0))))?;
+        annotations.annotate(&mut batch);
+        Some(batch)
+    }))
 }
 
 impl futures_util::Stream for Pull {
@@ -184,6 +243,11 @@ impl PullOptions {
     /// ```
     pub fn filter(self, filter: Filter) -> Self {
         Self { filter, ..self }
+    }
+
+    /// See [`SubscribeOptions::annotate`](crate::SubscribeOptions::annotate).
+    pub fn annotate(self) -> Self {
+        Self { annotates: true, ..self }
     }
 
     /// Waits for new records instead of ending.

@@ -12,8 +12,7 @@ use super::cursors::Cursors;
 use super::feed::{Feed, Waiter};
 use super::follower::{Follower, resolve};
 use crate::{
-    Attempts, Code, Committed, Database, Error, Filter, Result, RunOptions, Stream, Transaction,
-    Version,
+    Attempts, Code, Committed, Database, Error, Result, RunOptions, Stream, Transaction, Version,
 };
 
 /// Runs transactions that read the service's own database and declare what they depend on with locks.
@@ -64,7 +63,7 @@ impl Database {
         cursors.check_not_replaced(mark).await?;
         cursors.open(mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();
-        let feed = Feed::new(Follower::new(self, starts, Filter::new()), cursors, arrivals);
+        let feed = Feed::new(Follower::new(self, streams, starts), cursors, arrivals);
         Ok((Service { db: self.clone(), waiters }, feed))
     }
 }

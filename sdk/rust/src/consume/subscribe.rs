@@ -8,6 +8,7 @@ use common::catalog::check_name;
 use common::internal::SubscriptionId;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::annotations::Annotations;
 use super::cursors::{Cursors, Stored};
 use super::deleted::{check_deleted, check_replaced, has_loss};
 use super::delivery::Delivery;
@@ -30,6 +31,7 @@ pub struct SubscribeOptions {
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
+    annotates: bool,
     trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
 }
@@ -172,16 +174,35 @@ impl Database {
         let numbers = positions.numbers();
 
         let whole_after = positions.starts.values().copied().max().unwrap_or(given);
-        positions.starts.extend(listed_at.map(|version| (StreamId::CATALOG, version)));
+        let joined = listed_at.or(options.annotates.then_some(latest));
+        positions.starts.extend(joined.map(|version| (StreamId::CATALOG, version)));
         let after = positions.checkpoints().into_values().min().unwrap_or(given);
+        let mut annotations = None;
+        if let Some(joined) = joined.filter(|_| options.annotates) {
+            // Only the listing's handles are known to be current.
+            let described = all.iter().filter(|of| of.schema.is_some() || listed.contains(&of.id));
+            let described = described.map(|stream| stream.id).collect();
+            annotations = Some(Box::pin(Annotations::open(self, described, after, joined)).await?);
+        }
+        let begins_unfinished = annotations.as_ref().is_some_and(Annotations::is_unfinished);
+        let prefix = prefix.clone().map(|prefix| (prefix, listed));
+        let batches = Delivery::start(
+            cursors.clone(),
+            &all,
+            positions,
+            annotations,
+            after,
+            prefix,
+            options.watermarks,
+        );
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
-        let prefix = prefix.clone().map(|prefix| (prefix, listed));
-        let batches =
-            Delivery::start(cursors.clone(), positions, after, prefix, options.watermarks);
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
-        Ok((Subscription::new(cursors, streams, (after, whole_after), pull), numbers))
+        Ok((
+            Subscription::new(cursors, streams, (after, whole_after), begins_unfinished, pull),
+            numbers,
+        ))
     }
 }
 
@@ -215,6 +236,12 @@ impl SubscribeOptions {
     /// [`Code::Trimmed`].
     pub fn continue_after_deletions(self) -> Self {
         Self { on_deletion: OnDeletion::Continue, ..self }
+    }
+
+    /// Sets [`Batch::is_unfinished`](crate::Batch::is_unfinished) and [`schemas`](crate::Batch::schemas).
+    /// A version that changes only these has a batch without records.
+    pub fn annotate(self) -> Self {
+        Self { annotates: true, ..self }
     }
 
     /// Whether the caller checks for deleted streams itself. That accepts no loss.

@@ -22,6 +22,7 @@ pub struct Subscription {
     checkpointer: Checkpointer,
     streams: Vec<Stream>,
     whole_after: Version,
+    begins_unfinished: bool,
 }
 
 /// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
@@ -197,14 +198,21 @@ impl Subscription {
         self.whole_after
     }
 
+    /// [`Batch::is_unfinished`] for the version after which it began.
+    #[must_use]
+    pub const fn begins_unfinished(&self) -> bool {
+        self.begins_unfinished
+    }
+
     pub(super) fn new(
         cursors: Cursors,
         streams: Vec<Stream>,
         (after, whole_after): (Version, Version),
+        begins_unfinished: bool,
         pull: Pull,
     ) -> Self {
         let checkpointer = Checkpointer { cursors, delivered: Arc::new(after.into()) };
-        Self { pull, checkpointer, streams, whole_after }
+        Self { pull, checkpointer, streams, whole_after, begins_unfinished }
     }
 }
 

@@ -332,8 +332,11 @@ impl Attempts {
         buffer: &Buffer,
         mut request: client::Transaction,
     ) -> Result<client::Committed, client::Error> {
-        // A lock leaves no record.
-        if buffer.reads.is_empty() || buffer.reads_locks() {
+        // A lock leaves no record, and the proxy adds the reads of a catalog record.
+        if buffer.reads.is_empty()
+            || buffer.reads_locks()
+            || request.record_count_of(StreamId::CATALOG) > 0
+        {
             return send(&self.db, request, self.extended_deadline()).await;
         }
         let (db, extended) = (&self.db, self.extended_deadline());

@@ -21,6 +21,10 @@ impl Database {
     /// existing rows. Consumers see ordinary deletes.
     pub async fn expire_rows(&self, table: &Table, age: Option<Duration>) -> Result<()> {
         let (id, session) = (table.stream.id_in(self)?, &self.0.session);
+        if age.is_some() && table.stream.key_schema().is_some_and(|of| of.source.is_some()) {
+            let detail = format!("only its source deletes the rows of {:?}", table.name());
+            return Err(crate::Error::new(Code::SchemaMismatch, detail));
+        }
         let set = || async {
             session.check_not_deleted(vec![id]).await?;
             let stream = session.ensure_internal(expiry_name(id)).await?;

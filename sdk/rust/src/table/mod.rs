@@ -11,6 +11,7 @@ use core::fmt;
 use std::sync::Arc;
 
 use common::catalog::Kind;
+use common::internal::Selector;
 
 pub use self::counter::add_each;
 pub(crate) use self::counter::sum;
@@ -32,23 +33,34 @@ pub struct Table {
 impl Database {
     /// Opens a table, or creates it. Fails with [`Code::WrongKind`] for a plain stream.
     pub async fn table(&self, name: &str) -> Result<Table> {
-        Ok(self.shared_table(self.open(name, Kind::Table).await?))
+        match self.existing_table(name).await {
+            Err(error) if error.code() == Code::UnknownStream => {}
+            found => return found,
+        }
+        // Another client may have just created it with a schema.
+        let stream = self.open(name, Kind::Table).await?;
+        let catalog = self.look_up(vec![Selector::Id(stream.id)]).await?;
+        Ok(self.shared_table(stream.with_schema_in(&catalog)))
     }
 
     /// Like [`Database::table`], but fails with [`Code::UnknownStream`] instead of creating it.
     pub async fn existing_table(&self, name: &str) -> Result<Table> {
-        let id =
-            self.retrying(|| self.0.session.find_of_kind(name.to_owned(), Kind::Table)).await?;
-        let id = id.ok_or_else(|| {
-            Error::new(Code::UnknownStream, format!("no table is named {name:?}"))
-        })?;
-        Ok(self.shared_table(Stream::new(self, id, name, Kind::Table)))
+        let catalog = self.look_up(vec![Selector::Name(name.to_owned())]).await?;
+        match catalog.find(name).and_then(|id| Some((id, catalog.kind(id)?))) {
+            Some((id, kind @ Kind::Table)) => {
+                Ok(self.shared_table(Stream::new(self, id, name, kind).with_schema_in(&catalog)))
+            }
+            Some((_, kind)) => {
+                Err(Error::new(Code::WrongKind, format!("{name:?} is {kind}, not a table")))
+            }
+            None => Err(Error::new(Code::UnknownStream, format!("no table is named {name:?}"))),
+        }
     }
 
     pub(crate) fn shared_table(&self, stream: Stream) -> Table {
         let mut tables = lock(&self.0.tables);
         if let Some(table) = tables.get(&stream.id) {
-            return table.clone();
+            return Table { stream, replica: table.replica.clone() };
         }
         // A deleted table of the same name has another id.
         tables.retain(|id, table| *id >= stream.id || table.name() != stream.name());

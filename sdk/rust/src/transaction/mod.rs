@@ -3,6 +3,7 @@
 mod buffer;
 mod next_offset;
 mod read_range;
+mod unfinished;
 mod version;
 
 use core::fmt;
@@ -53,7 +54,7 @@ struct Open {
     has_advanced: bool,
     /// Gets and scans so far.
     read_count: u64,
-    /// Calls of `add` and `delete_range` that have begun and not returned. One that was dropped stays.
+    /// Asynchronous writes that have begun and not returned. One that was dropped stays.
     unfinished_writes: i64,
 }
 
@@ -67,7 +68,10 @@ enum Scanned<T> {
 impl Transaction {
     /// The value of a key.
     pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        let query = RowQuery::key(key.as_ref());
+        let query = match table.stream.key_schema() {
+            Some(_) => RowQuery::key(&self.stored_key(table, key)?),
+            None => RowQuery::key(key.as_ref()),
+        };
         self.version_for(table).await?;
         if let Some(own) =
             self.update(|open| Ok(open.buffer.written(&table.stream, &query.begin)))?
@@ -104,12 +108,13 @@ impl Transaction {
 
     /// The keys and values of a range. A concurrent insert into it is a conflict too.
     pub async fn scan(&self, table: &Table, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_then(table, &range, self.isolation, |_, rows| rows).await
+        let rows = self.scan_then(table, &range, self.isolation, |_, rows| rows).await?;
+        Ok(rows.into_iter().map(|(key, value)| (table.stream.shown_key(key), value)).collect())
     }
 
     /// Sets the value of a key.
     pub fn put(&self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        self.write(table, owned(key), Some(owned(value)))
+        self.write(table, self.stored_key(table, key)?, Some(owned(value)))
     }
 
     /// Sets the value of a key, and has the cluster delete the row `ttl` after the commit, unless it is
@@ -121,7 +126,7 @@ impl Transaction {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<()> {
-        let (key, value) = (owned(key), owned(value));
+        let (key, value) = (self.stored_key(table, key)?, owned(value));
         self.update(|open| {
             table.stream.id_in(&self.attempt.db)?;
             if ttl.is_zero() {
@@ -135,7 +140,7 @@ impl Transaction {
     /// Adds to a counter and returns the sum, as [`Database::add`] does. It reads the row, so it conflicts
     /// with other writers.
     pub async fn add(&self, table: &Table, key: impl AsRef<[u8]>, amount: i64) -> Result<i64> {
-        let key = owned(key);
+        let key = self.stored_key(table, key)?;
         let checked = Self { isolation: Isolation::Serializable, ..self.clone() };
         self.count_unfinished_writes(1)?;
         let read = checked.get(table, &key).await?;
@@ -151,7 +156,7 @@ impl Transaction {
 
     /// Deletes a key, if it exists.
     pub fn delete(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<()> {
-        self.write(table, owned(key), None)
+        self.write(table, self.stored_key(table, key)?, None)
     }
 
     /// Scans a range and deletes its rows, so consumers see each key. Returns their number.
@@ -227,7 +232,10 @@ impl Transaction {
         let ended = Err(Error::new(Code::Malformed, "the transaction has ended"));
         let mut open = core::mem::replace(&mut *lock(&self.attempt.state), ended)?;
         if open.unfinished_writes > 0 {
-            return Err(Error::new(Code::Malformed, "a call of add or delete_range was cancelled"));
+            return Err(Error::new(
+                Code::Malformed,
+                "a call of add, delete_range or set_unfinished was cancelled",
+            ));
         }
         open.buffer.declare_appends();
         Ok(open.buffer)
@@ -264,7 +272,7 @@ impl Transaction {
         isolation: Isolation,
         then: impl Fn(&mut Buffer, Vec<(Bytes, Bytes)>) -> T,
     ) -> Result<T> {
-        let query = self.update(|_| range.query())?;
+        let query = self.update(|_| table.stream.stored_range(range)?.query())?;
         loop {
             let (mut page, version) = self.first_rows(table, &query).await?;
             let (mut rest, mut stored, mut bytes) = (query.clone(), Vec::new(), 0);
@@ -301,6 +309,10 @@ impl Transaction {
                     self.keep_error(self.rows_at(table, &rest, version, IfTooOld::Load).await)?;
             }
         }
+    }
+
+    fn stored_key(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Bytes> {
+        self.keep_error(table.stream.stored_key(owned(key)))
     }
 
     fn write(&self, table: &Table, key: Bytes, value: Option<Bytes>) -> Result<()> {

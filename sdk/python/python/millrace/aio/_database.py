@@ -27,6 +27,7 @@ from .._arguments import (
 )
 from .._native import Stream, Table
 from .._results import Committed, Decoder, Page, Retention
+from .._schema import Schema, decode_schema
 from ._calls import Closing, wait
 from ._consume import Feed, Pull, Service, Subscription
 from ._transaction import Runner, outcome
@@ -82,13 +83,24 @@ class Database(Runner, Closing):
     def __init__(self, handle: _native.Database) -> None:
         self._handle = handle
 
-    async def table(self, name: str, *, create: bool = True) -> Table:
-        """Opens a table, or creates it."""
-        return await wait(self._handle.table(name, create))
+    async def table(self, name: str, *, create: bool = True, columns: str | None = None) -> Table:
+        """Opens a table, or creates it. `columns`, as in "id int primary key, name text", makes it typed."""
+        if columns is not None and not create:
+            raise ValueError("columns cannot be combined with create=False")
+        return await wait(self._handle.table(name, create, columns))
 
-    async def stream(self, name: str) -> Stream:
-        """Opens a stream, or creates it."""
-        return await wait(self._handle.stream(name))
+    async def stream(self, name: str, *, columns: str | None = None) -> Stream:
+        """Opens a stream, or creates it. `columns`, without a key, makes it typed."""
+        return await wait(self._handle.stream(name, columns))
+
+    async def schema(self, stream: Stream | Table) -> Schema | None:
+        """The latest schema."""
+        fields = await wait(self._handle.schema(stream))
+        return decode_schema(fields) if fields else None
+
+    async def set_schema(self, stream: Stream | Table, columns: str) -> None:
+        """Replaces the columns. Those of a typed stream may only grow, and others are not enforced."""
+        await wait(self._handle.set_schema(stream, columns))
 
     async def streams(self) -> list[Stream]:
         """All streams, without tables, by name."""
@@ -141,12 +153,14 @@ class Database(Runner, Closing):
         by: Literal["event", "commit"] = "event",
         key_prefix: Data | Iterable[Data] = (),
         headers: Mapping[str, Data | None] | Mapping[bytes, Data | None] | None = None,
+        annotate: bool = False,
     ) -> Pull:
         """Reads streams in commit order, up to the time of the call, or without end if `follow` is set.
 
         It begins at `start` ("oldest" by default), `after` a version, or at the `offset` of a single stream.
         `since` (inclusive) and `until` (exclusive) select records `by` event time or commit time. A record
         must also have one of the key prefixes and all of the headers; a header of None matches any value.
+        `annotate` is as in `subscribe`.
         """
         check_choice("by", by, "event", "commit")
         terms = {
@@ -160,7 +174,7 @@ class Database(Runner, Closing):
         if offset is not None and len(sources) == 1:
             await self._check_offset(sources[0], offset)
         await self._check_topics(sources)
-        reader, trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms))
+        reader, trimmed = await wait(self._handle.pull(sources, position, offset, follow, terms, annotate))
         if trimmed and (since is not None or until is not None):
             _warn("a stream is trimmed, so this time slice may lack records; after=0 makes that an error")
         return Pull(reader, Decoder(sources), _names(sources, trimmed))
@@ -176,6 +190,7 @@ class Database(Runner, Closing):
         watermarks: float | None = None,
         skip_deleted_through: int = 0,
         continue_after_deletions: bool = False,
+        annotate: bool = False,
     ) -> Subscription:
         """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none.
 
@@ -183,15 +198,15 @@ class Database(Runner, Closing):
         After `watermarks` seconds without records, an empty batch reports the latest version.
         A deleted stream under the prefix is an error if it had unread records after `skip_deleted_through`.
         A deletion fails a running subscription, unless it has a prefix and `continue_after_deletions`.
+        `annotate` sets `is_unfinished` and `schemas` in each batch, which may then have no records.
         """
         sources, position = stream_list(streams), start_position(start, after)
         # A prefix that covers a topic's further partitions reads all of them.
         await self._check_topics(
             [stream for stream in sources if prefix is None or not f"{stream.name}/".startswith(prefix)]
         )
-        opening = self._handle.subscribe(
-            consumer, sources, position, prefix, watermarks, (skip_deleted_through, continue_after_deletions)
-        )
+        choices = (skip_deleted_through, continue_after_deletions, annotate)
+        opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks, choices)
         reader, checkpointer, found, whole_after, trimmed = await wait(opening)
         return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))
 
