@@ -130,6 +130,18 @@ func (c *Client) CreateTable(ctx context.Context, name string) (*pb.Stream, erro
 	return call(ctx, c, stub.CreateStream, &pb.CreateStreamRequest{Name: name, IsTable: true}, idempotent)
 }
 
+// CreateTyped creates a typed table, or a typed stream if the schema has no key, unless it exists.
+func (c *Client) CreateTyped(ctx context.Context, name string, schema *pb.Schema) (*pb.Stream, error) {
+	request := &pb.CreateStreamRequest{Name: name, IsTable: len(schema.Key) > 0, Schema: schema}
+	return call(ctx, c, stub.CreateStream, request, idempotent)
+}
+
+// SetSchema replaces a stream's schema. That of a typed stream may only grow.
+func (c *Client) SetSchema(ctx context.Context, name string, schema *pb.Schema) error {
+	_, err := call(ctx, c, stub.SetSchema, &pb.SetSchemaRequest{Name: name, Schema: schema}, idempotent)
+	return err
+}
+
 // SetRetention sets how long a stream keeps its records, or a table its rows.
 func (c *Client) SetRetention(ctx context.Context, request *pb.SetRetentionRequest) error {
 	_, err := call(ctx, c, stub.SetRetention, request, idempotent)

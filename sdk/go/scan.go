@@ -13,7 +13,7 @@ import (
 const pageRows = 1000
 
 // Scan returns the rows of a table, prefix or range: all of them, unless the query has a limit.
-// Rows that this attempt has written have no position.
+// Rows that this attempt has written have no position. Scan a typed table before writing to it.
 func (tx *Tx) Scan(query *pb.Query) ([]*pb.Row, error) {
 	tx.checkOpen()
 	missing := int64(math.MaxInt64)
@@ -37,7 +37,13 @@ func (tx *Tx) Scan(query *pb.Query) ([]*pb.Row, error) {
 				covered.End, rest.Begin = next, next
 			}
 		}
-		page := tx.withOwnWrites(covered, result.Rows)
+		page := result.Rows
+		isInTable := func(write *pb.Write) bool { return write.Table == query.Table }
+		if !result.GetIsTyped() {
+			page = tx.withOwnWrites(covered, page)
+		} else if slices.ContainsFunc(tx.request.Writes, isInTable) {
+			return nil, newError("unsupported", "scan the typed table %s before writing to it", query.Table)
+		}
 		rows = append(rows, page[:min(int64(len(page)), missing)]...)
 		missing -= int64(len(page))
 		if !more {

@@ -38,6 +38,24 @@ func TestConcurrentIncrementsAreSerialized(t *testing.T) {
 	equal(t, storedEvents(t, client), want)
 }
 
+func TestATypedTableIsScannedByValueOverPages(t *testing.T) {
+	_, client := setUp(t)
+	schema := &pb.Schema{Columns: []*pb.Column{{Name: "k", Type: "integer"}}, Key: []string{"k"}}
+	must(client.CreateTyped(t.Context(), "typed", schema))
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		for key := range 1200 {
+			tx.Put("typed", fmt.Appendf(nil, "[%d]", key), fmt.Appendf(nil, `{"k":%d}`, key))
+		}
+		return nil
+	}))
+	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {
+		rows := must(tx.Scan(&pb.Query{Table: "typed", Begin: []byte("[9]"), End: []byte("[1100]")}))
+		equal(t, len(rows), 1091)
+		equal(t, string(rows[1].Key), "[10]")
+		return nil
+	}))
+}
+
 func TestAnInsertIntoAScannedRangeRunsTheBodyAgain(t *testing.T) {
 	_, client := setUp(t)
 	succeeds(t, client.Run(t.Context(), func(tx *millrace.Tx) error {

@@ -3,15 +3,16 @@
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::message::RowQuery;
 use millrace_client::{Code, Error, Result, Table, Transaction};
 
-use crate::read::{read_checked, select};
+use crate::read::read_checked;
 use crate::records::record_of;
-use crate::v1::{Event, Write, WriteResponse};
+use crate::selection::Selection;
+use crate::v1::{Event, Part, ReadRange, Write, WriteResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
 /// Of the range deletes of one request.
@@ -27,6 +28,7 @@ pub(crate) struct Changes<'a> {
     /// With the name of each one's table.
     pub(crate) writes: Vec<(&'a str, Change<'a>)>,
     pub(crate) appends: &'a [Event],
+    pub(crate) part: Option<&'a Part>,
     /// Of all tables and streams.
     pub(crate) names: BTreeSet<&'a str>,
     /// Of the last attempt's range deletes.
@@ -37,7 +39,7 @@ pub(crate) enum Change<'a> {
     Put { key: &'a Bytes, value: &'a Bytes, ttl: Option<Duration> },
     Delete(&'a Bytes),
     Add(&'a Bytes, i64),
-    DeleteRange(Box<RowQuery>),
+    DeleteRange { selection: Selection<'a>, rows_max: u64 },
 }
 
 /// What the range deletes of one attempt have taken so far.
@@ -58,20 +60,64 @@ impl<'a> Changes<'a> {
         let parse = |write: &'a Write| {
             let change = Change::of(write)?;
             // Their results reveal rows.
-            if matches!(change, Change::Add(..) | Change::DeleteRange(_)) {
+            if matches!(change, Change::Add(..) | Change::DeleteRange { .. }) {
                 caller.require(Permission::Read(&write.table))?;
             }
             Ok((&*write.table, change))
         };
         let writes = writes.iter().map(parse).collect::<Result<Vec<_>>>()?;
-        check_disjoint(&writes)?;
         if appends
             .iter()
             .any(|event| event.delete && (event.key.is_none() || !event.value.is_empty()))
         {
             return Err(malformed("an event with delete needs a key and no value"));
         }
-        Ok(Self { caller, writes, appends, names, deleted_key_bytes: 0.into() })
+        Ok(Self { caller, writes, appends, part: None, names, deleted_key_bytes: 0.into() })
+    }
+
+    pub(crate) fn with_part(mut self, part: &'a Part) -> Result<Self> {
+        if part.writer.is_empty() || part.streams.is_empty() {
+            return Err(malformed("part needs a writer and streams"));
+        }
+        part.streams.iter().try_for_each(|name| self.caller.require(Permission::Write(name)))?;
+        if part.writer.starts_with("ingest/") {
+            self.caller.require(Permission::Admin(&part.writer))?;
+        }
+        self.names.extend(part.streams.iter().map(String::as_str));
+        Ok(Self { part: Some(part), ..self })
+    }
+
+    /// Clients find their own writes by a key's text. With two spellings of one key, they may have read a stale
+    /// row or reordered their writes.
+    pub(crate) async fn check_spellings(
+        &self,
+        gateway: &Gateway,
+        reads: &[ReadRange],
+    ) -> Result<()> {
+        let mut keys =
+            Vec::from_iter(self.writes.iter().filter_map(|(table, change)| match *change {
+                Change::Put { key, .. } | Change::Delete(key) => Some((*table, key)),
+                _ => None,
+            }));
+        let reads = reads.iter().filter(|of| self.names.contains(&*of.table));
+        keys.extend(reads.filter_map(|of| Some((&*of.table, of.key.as_ref()?))));
+        keys.retain(|(_, key)| key.trim_ascii_start().starts_with(b"["));
+        let mut spellings = BTreeMap::new();
+        for (name, key) in keys {
+            let table = gateway.table(name).await?;
+            let Some(schema) = table.stream().key_schema() else { continue };
+            let earlier = schema
+                .stored_key(key)
+                .ok()
+                .and_then(|stored| spellings.insert((name, stored), key));
+            if let Some(other) = earlier.filter(|other| *other != key) {
+                let [one, other] = [key, other].map(|key| key.escape_ascii());
+                return Err(malformed(format!(
+                    "{name}: {one} and {other} are one key; spell it one way"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// A request that changes nothing stores no outcome: its caller may have no permission to write.
@@ -89,13 +135,24 @@ impl<'a> Changes<'a> {
         self.deleted_key_bytes.store(0, Relaxed);
         // A reservation replaces that for the results.
         let mut deleted = Deleted { row_count: 0, bytes: prost::Message::encoded_len(outcome) };
+        let mut ranges = Vec::new();
         for (table, change) in &self.writes {
-            if let Change::DeleteRange(query) = change {
-                let (table, before) = (gateway.table(table).await?, deleted.row_count);
-                Box::pin(self.delete_range(tx, &table, RowQuery::clone(query), &mut deleted))
-                    .await?;
-                outcome.deleted_counts.push(deleted.row_count - before);
+            if let Change::DeleteRange { selection, rows_max } = *change {
+                let table = gateway.table(table).await?;
+                let mut query = selection.query(&table)?;
+                query.rows_max = rows_max;
+                query.bytes_max = PAGE_BYTES_MAX;
+                ranges.push((table, query));
             }
+        }
+        check_disjoint(&ranges)?;
+        for (table, query) in ranges {
+            let before = deleted.row_count;
+            Box::pin(self.delete_range(tx, &table, query, &mut deleted)).await?;
+            outcome.deleted_counts.push(deleted.row_count - before);
+        }
+        if let Some(part) = self.part {
+            Box::pin(mark(gateway, tx, part)).await?;
         }
         for (table, change) in &self.writes {
             let table = gateway.table(table).await?;
@@ -108,7 +165,7 @@ impl<'a> Changes<'a> {
                 Change::Add(key, amount) => {
                     outcome.sums.push(Box::pin(tx.add(&table, key, amount)).await?)
                 }
-                Change::DeleteRange(_) => {}
+                Change::DeleteRange { .. } => {}
             }
         }
         for event in self.appends {
@@ -175,10 +232,8 @@ impl<'a> Change<'a> {
             (Some(key), false, None, Some(amount), false) => Ok(Self::Add(key, *amount)),
             (Some(key), false, None, None, true) => Ok(Self::Delete(key)),
             (None, true, None, None, true) => {
-                let mut query = select([key, prefix, begin, end])?;
-                query.rows_max = limit.map_or(u64::MAX, u64::from);
-                query.bytes_max = PAGE_BYTES_MAX;
-                Ok(Self::DeleteRange(query.into()))
+                let selection = Selection::Range([prefix, begin, end]);
+                Ok(Self::DeleteRange { selection, rows_max: limit.map_or(u64::MAX, u64::from) })
             }
             _ => Err(malformed(
                 "a write needs key with one of value, add and delete, or delete with a prefix or range",
@@ -187,12 +242,17 @@ impl<'a> Change<'a> {
     }
 }
 
+async fn mark(gateway: &Gateway, tx: &Transaction, part: &Part) -> Result<()> {
+    let names = Vec::from_iter(BTreeSet::from_iter(part.streams.iter().cloned()));
+    let streams = gateway.db.find_all(&names).await?;
+    tx.set_unfinished(&part.writer, &Vec::from_iter(&streams), !part.is_last).await
+}
+
 /// Each range delete sees the stored rows, so two of them would count and delete a row twice.
-fn check_disjoint(writes: &[(&str, Change<'_>)]) -> Result<()> {
-    let mut ranges = Vec::from_iter(writes.iter().filter_map(|(table, change)| match change {
-        Change::DeleteRange(query) => Some((table, &query.begin, query.end.as_ref())),
-        _ => None,
-    }));
+fn check_disjoint(ranges: &[(Table, RowQuery)]) -> Result<()> {
+    let mut ranges = Vec::from_iter(
+        ranges.iter().map(|(table, query)| (table.name(), &query.begin, query.end.as_ref())),
+    );
     ranges.sort_unstable();
     let overlaps = ranges.array_windows().any(|[(table, _, end), (next_table, begin, _)]| {
         table == next_table && end.is_none_or(|end| *begin < end)

@@ -38,6 +38,7 @@ impl Gateway {
         changes: &Changes<'_>,
     ) -> Result<Committed<Decided>> {
         let CommitRequest { request_id, ranges, .. } = request;
+        changes.check_spellings(self, ranges).await?;
         let row = self.outcome_row(caller, changes.id(request_id), request).await?;
         let (row, mut read_version) = (row.as_ref(), Version(request.read_version));
         let apply = |tx: Transaction| async move {

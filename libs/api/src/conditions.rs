@@ -1,18 +1,19 @@
 //! The conditions of Transact.
 
 use bytes::Bytes;
-use common::message::{Row, RowQuery};
+use common::message::Row;
 use millrace_client::{Offset, Result, Transaction};
 
-use crate::read::{position_text, read_checked, select};
+use crate::read::{position_text, read_checked};
+use crate::selection::Selection;
 use crate::{Caller, Gateway, Permission, malformed, v1};
 
 /// Valid, and permitted for the caller.
 pub(crate) enum Condition<'a> {
-    /// A test of the query's first row.
+    /// A test of the selection's first row.
     Row {
         table: &'a str,
-        query: RowQuery,
+        selection: Selection<'a>,
         test: Test<'a>,
     },
     NextOffset {
@@ -42,8 +43,11 @@ impl Gateway {
     /// Also returns the bytes that it has fetched.
     async fn holds(&self, tx: &Transaction, condition: &Condition<'_>) -> Result<(bool, usize)> {
         match condition {
-            Condition::Row { table, query, test } => {
-                let page = read_checked(tx, &self.table(table).await?, query).await?;
+            Condition::Row { table, selection, test } => {
+                let table = self.table(table).await?;
+                let mut query = selection.query(&table)?;
+                query.rows_max = 1;
+                let page = read_checked(tx, &table, &query).await?;
                 Ok((test.passes(page.rows.first()), page.bytes()))
             }
             Condition::NextOffset { stream, offset } => {
@@ -83,8 +87,7 @@ impl<'a> Condition<'a> {
         }
         // A condition reveals values too.
         caller.require(Permission::Read(table))?;
-        let selection = [key, prefix, begin, end];
-        if selection.iter().all(|field| field.is_none()) {
+        if [key, prefix, begin, end].iter().all(|field| field.is_none()) {
             return Err(malformed("a condition needs key, prefix, begin or end"));
         }
         let test = match (key, equals, position, exists) {
@@ -98,9 +101,7 @@ impl<'a> Condition<'a> {
                 "a condition needs one of equals, position and exists; the first two need a key",
             )),
         };
-        let mut query = select(selection)?;
-        query.rows_max = 1;
-        Ok(Self::Row { table, query, test: test? })
+        Ok(Self::Row { table, selection: Selection::new(key, [prefix, begin, end])?, test: test? })
     }
 }
 

@@ -10,8 +10,9 @@ use crate::Gateway;
 use crate::changes::{Change, Changes};
 use crate::conditions::{Condition, Test};
 use crate::outcome::OutcomeRow;
-use crate::read::encode_row;
+use crate::read::encode_rows;
 use crate::records::record_of;
+use crate::selection::Selection;
 use crate::v1::{Query, QueryResult, WriteResponse};
 use crate::write::{Decided, Transact};
 
@@ -22,7 +23,8 @@ const RESULTS_BYTES_MAX: usize = 8 << 10;
 
 struct Get<'a> {
     table: Table,
-    key: &'a Bytes,
+    /// As it is stored.
+    key: Bytes,
     /// `None` if the row is a result.
     test: Option<Test<'a>>,
 }
@@ -50,17 +52,20 @@ impl Gateway {
     ) -> Option<(DirectAttempt<'_>, WriteResponse)> {
         let Transact { conditions, reads, changes } = request;
         let change_count = changes.writes.len() + changes.appends.len();
-        if change_count == 0 || conditions.len() + reads.len() + change_count > ITEMS_MAX {
+        if change_count == 0
+            || changes.part.is_some()
+            || conditions.len() + reads.len() + change_count > ITEMS_MAX
+        {
             return None;
         }
         let mut attempt = DirectAttempt::begin(&self.db)?;
         let mut gets = self.gets_of(request).await?;
         gets.extend(row.map(|row| Get {
             table: row.table.clone(),
-            key: &row.key,
+            key: row.key.clone(),
             test: Some(Test::Exists(false)),
         }));
-        gets.iter().try_for_each(|get| attempt.depend_on(&get.table, get.key)).ok()?;
+        gets.iter().try_for_each(|get| attempt.depend_on(&get.table, &get.key)).ok()?;
         self.write_directly(&mut attempt, changes).await?;
         let row_bytes_max = RESULTS_BYTES_MAX / reads.len().max(1);
         let found = self.read_slots.read_all(&gets, |get| get.run(&attempt, row_bytes_max)).await;
@@ -90,12 +95,15 @@ impl Gateway {
             else {
                 return None;
             };
-            gets.push(Get { table: self.table(table).await.ok()?, key, test: None });
+            let (table, key) = self.stored_key(table, key).await?;
+            gets.push(Get { table, key, test: None });
         }
         for condition in conditions {
-            let Condition::Row { table, query, test } = condition else { return None };
-            let key = query.is_key().then_some(&query.begin)?;
-            gets.push(Get { table: self.table(table).await.ok()?, key, test: Some(*test) });
+            let Condition::Row { table, selection: Selection::Key(key), test } = condition else {
+                return None;
+            };
+            let (table, key) = self.stored_key(table, key).await?;
+            gets.push(Get { table, key, test: Some(*test) });
         }
         // A commit notices the deletion of a table only if it writes to it (I27).
         gets.iter().all(|get| changes.names.contains(get.table.name())).then_some(gets)
@@ -112,12 +120,18 @@ impl Gateway {
                 Change::Delete(key) => (key, None),
                 _ => return None,
             };
-            attempt.write(&self.table(table).await.ok()?, key.clone(), value.cloned());
+            let (table, key) = self.stored_key(table, key).await?;
+            attempt.write(&table, key, value.cloned());
         }
         for event in changes.appends {
             attempt.append(&self.stream(&event.stream).await.ok()?, &record_of(event)).ok()?;
         }
         Some(())
+    }
+
+    async fn stored_key(&self, table: &str, key: &Bytes) -> Option<(Table, Bytes)> {
+        let table = self.table(table).await.ok()?;
+        table.stream().stored_key(key.clone()).ok().map(|key| (table, key))
     }
 }
 
@@ -128,12 +142,12 @@ impl Get<'_> {
         attempt: &DirectAttempt<'_>,
         bytes_max: usize,
     ) -> Result<(Option<QueryResult>, usize)> {
-        let row = attempt.get(&self.table, self.key).await?;
+        let row = attempt.get(&self.table, &self.key).await?;
         let bytes = row.as_ref().map_or(0, Row::bytes);
-        let rows = match self.test {
-            Some(test) => test.passes(row.as_ref()).then(Vec::new),
-            None => (bytes <= bytes_max).then(|| Vec::from_iter(row.map(encode_row))),
+        let result = match self.test {
+            Some(test) => test.passes(row.as_ref()).then(QueryResult::default),
+            None => (bytes <= bytes_max).then(|| encode_rows(&self.table, row)),
         };
-        Ok((rows.map(|rows| QueryResult { rows, ..<_>::default() }), bytes))
+        Ok((result, bytes))
     }
 }

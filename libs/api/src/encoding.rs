@@ -68,6 +68,7 @@ methods! {
     DeleteCursor "delete-cursor" delete_cursor,
     CreateStream "create-stream" create_stream,
     SetRetention "set-retention" set_retention,
+    SetSchema "set-schema" set_schema,
     DescribeStream "describe-stream" describe_stream,
     ListStreams "list-streams" list_streams,
     DeleteStream "delete-stream" delete_stream,

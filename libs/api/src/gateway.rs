@@ -78,6 +78,11 @@ impl Gateway {
                 deleted.for_each(|(name, _)| self.forget(name));
                 call().await
             }
+            // A cached table may have had another key.
+            Err(error) if error.code() == Code::SchemaMismatch && !error.is_outcome_unknown() => {
+                self.state().streams.retain(|_, stream| stream.key_schema().is_none());
+                call().await
+            }
             result => result,
         }
     }

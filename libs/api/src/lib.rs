@@ -14,17 +14,20 @@ mod changes;
 mod commit;
 mod conditions;
 mod counters;
+mod descriptor;
 mod direct;
 mod encoding;
 mod gateway;
 mod json;
+mod key_filter;
 mod outcome;
 mod pull;
 mod read;
 mod read_slots;
 mod records;
 mod scans;
-mod schema;
+mod schemas;
+mod selection;
 mod streams;
 #[rustfmt::skip]
 #[path = "generated/v1.rs"]
@@ -32,10 +35,10 @@ pub mod v1;
 mod write;
 
 pub use caller::{Caller, Permission, Unrestricted};
+pub use descriptor::Schema;
 pub use encoding::{Encoding, Method};
 pub use gateway::Gateway;
 use millrace_client::{Code, Error};
-pub use schema::Schema;
 
 /// The encoded `FileDescriptorSet`, for reflection.
 pub const DESCRIPTOR: &[u8] = include_bytes!("generated/v1.binpb");

@@ -11,17 +11,16 @@ use std::sync::Arc;
 
 use common::catalog::Kind;
 use common::internal::{LOOKUP_STREAMS_MAX, Selector};
-use common::message::RowQuery;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::gateway::incomplete_topics;
 use millrace_client::{
-    Code, Database, Delivered, Error, Record, Result, Start, StreamId, SubscribeOptions,
+    Code, Database, Delivered, Error, Result, Schema, Start, StreamId, SubscribeOptions,
     Subscription, Version,
 };
 use prost::Message;
 
-use crate::read::select;
+use crate::key_filter::KeyFilter;
 use crate::records::encode_record;
 use crate::streams::describe;
 use crate::v1::{self, PullRequest, PullResponse};
@@ -43,8 +42,10 @@ struct Pull {
     /// The end of the current version reports them.
     deleted: BTreeMap<StreamId, String>,
     prefix: Option<String>,
-    /// Records with other keys are left out.
-    keys: Option<RowQuery>,
+    keys: Option<KeyFilter>,
+    /// The end of the current version reports them.
+    schemas: BTreeMap<StreamId, Arc<Schema>>,
+    is_unfinished: bool,
     reported_topics: BTreeSet<String>,
     next_topic_check: Duration,
     /// Zero while the cluster has no stream.
@@ -76,11 +77,7 @@ impl Gateway {
     ) -> Result<BoxStream<'static, Result<PullResponse>>> {
         let consumer = Some(request.consumer.as_str()).filter(|name| !name.is_empty());
         authorize(&*caller, &request, consumer)?;
-        let keys = match (&request.key, &request.key_prefix) {
-            (None, None) => None,
-            (Some(_), Some(_)) => return Err(malformed("key cannot be combined with key_prefix")),
-            (key, prefix) => Some(select([key, prefix, &None, &None])?),
-        };
+        let keys = KeyFilter::of(&request)?;
         let token = parse_token(&request.resume_token)?;
         let log_id = read_log_id(&self.db).await?;
         if token.is_some_and(|token| ![0, log_id].contains(&token.log_id)) {
@@ -121,7 +118,11 @@ impl Gateway {
         } else {
             options
         };
-        let streams = self.db.find_all(&request.streams).await?;
+        let streams = self.db.find_readable(&request.streams).await?;
+        // Other pulls would have to read the catalog in vain.
+        let annotates =
+            request.prefix.is_some() || streams.iter().any(|of| of.known_schema().is_some());
+        let options = if annotates { options.annotate() } else { options };
         let (subscription, starts) =
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;
         let count_through =
@@ -152,6 +153,8 @@ impl Gateway {
         let mut pull = Pull {
             db: self.db.clone(),
             caller,
+            is_unfinished: subscription.begins_unfinished(),
+            schemas: BTreeMap::new(),
             subscription,
             names,
             deleted: BTreeMap::new(),
@@ -170,6 +173,7 @@ impl Gateway {
         let mut first = pull.respond(added)?;
         let trimmed = pull.subscription.trimmed_streams();
         first.trimmed_streams = trimmed.iter().map(|id| pull.names[id].clone()).collect();
+        first.log_id = Some(log_id);
         first.incomplete_topics = pull.report_once(topics);
         let rest = stream::try_unfold(Box::new(pull), |mut pull| async move {
             let Some(mut response) = pull.next().await? else { return Ok(None) };
@@ -204,15 +208,25 @@ impl Pull {
                 self.log_id = read_log_id(&self.db).await?;
             }
             added.extend(self.add_streams(batch.created).await?);
+            let is_annotated =
+                batch.is_unfinished != self.is_unfinished || !batch.schemas.is_empty();
+            self.is_unfinished = batch.is_unfinished;
+            for (stream, schema) in batch.schemas {
+                self.keys.iter_mut().for_each(|keys| keys.note_schema(stream, &schema));
+                self.schemas.insert(stream, schema);
+            }
             batch.deleted.into_iter().for_each(|stream| self.remove_stream(stream));
             if batch.version > self.version {
                 let whole_after = self.subscription.whole_after();
                 let ends_snapshot = self.version < whole_after && whole_after <= batch.version;
                 (self.version, self.commit_time_us) = (batch.version, batch.commit_time.0 as i64);
                 let is_watermark = batch.records.is_empty();
-                batch.records.retain(|found| self.is_wanted(&found.record));
+                batch
+                    .records
+                    .retain(|found| self.keys.as_ref().is_none_or(|keys| keys.matches(found)));
                 let has_news = is_watermark
                     || ends_snapshot
+                    || is_annotated
                     || self.version == self.last
                     || !(batch.records.is_empty() && added.is_empty() && self.deleted.is_empty());
                 if has_news {
@@ -227,11 +241,12 @@ impl Pull {
         Ok(None)
     }
 
-    fn is_wanted(&self, record: &Record) -> bool {
-        self.keys.as_ref().is_none_or(|RowQuery { begin, end, .. }| {
-            (*begin <= record.key && end.as_ref().is_none_or(|end| record.key < end))
-                || client::row::is_truncate(record)
-        })
+    fn take_schemas(&mut self) -> Vec<v1::StreamSchema> {
+        let schemas = core::mem::take(&mut self.schemas).into_iter().filter_map(|(id, schema)| {
+            let schema = Some(crate::schemas::encode(&schema));
+            Some(v1::StreamSchema { stream: self.name(id).ok()?.clone(), schema })
+        });
+        schemas.collect()
     }
 
     /// A version that takes several responses stays in memory until its consumer has read them.
@@ -343,6 +358,8 @@ impl Pull {
             partial,
             resume_token,
             added,
+            unfinished: self.is_unfinished,
+            schemas: if more { Vec::new() } else { self.take_schemas() },
             deleted_streams: if more {
                 Vec::new()
             } else {

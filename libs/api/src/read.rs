@@ -3,13 +3,11 @@
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
 use common::message::{Row, RowQuery, Rows};
 use millrace_client::gateway::ReadRange;
-use millrace_client::{
-    Code, Error, Position, Range, Result, RunOptions, Table, Transaction, Version,
-};
+use millrace_client::{Code, Error, Position, Result, RunOptions, Table, Transaction, Version};
 
+use crate::selection::Selection;
 use crate::v1::{self, Query, QueryResult, ReadRequest, ReadResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
@@ -87,14 +85,15 @@ impl Gateway {
                 );
                 return Err(Error::new(Code::LimitExceeded, detail));
             }
-            let mut query = select([&asked.key, &asked.prefix, &asked.begin, &asked.end])?;
+            let selection = Selection::new(&asked.key, [&asked.prefix, &asked.begin, &asked.end])?;
+            let table = self.table(&asked.table).await?;
+            let mut query = selection.query(&table)?;
             (query.rows_max, query.is_reverse) =
                 (asked.limit.unwrap_or(DEFAULT_LIMIT).into(), asked.reverse);
             query.bytes_max = SCAN_BYTES_MAX.saturating_sub(bytes) as u64;
             if query.rows_max == 0 {
                 return Err(malformed("limit must be at least 1"));
             }
-            let table = self.table(&asked.table).await?;
             let page = match fetched.next().flatten() {
                 Some(page) => page,
                 None => {
@@ -104,12 +103,14 @@ impl Gateway {
             };
             let ranges = declare_page(tx, &table, &query, &page)?;
             bytes += RESULT_BYTES + page.bytes();
-            let ranges =
-                ranges.into_iter().map(|range| encode_range(&table, range, &page.rows)).collect();
+            let ranges = ranges
+                .into_iter()
+                .map(|range| encode_range(&table, asked, range, &page.rows))
+                .collect();
             results.push(QueryResult {
-                rows: page.rows.into_iter().map(encode_row).collect(),
                 more: page.has_more,
                 ranges,
+                ..encode_rows(&table, page.rows)
             });
         }
         Ok(results)
@@ -128,8 +129,8 @@ impl Gateway {
             let key =
                 asked.key.as_ref().filter(|_| total_bytes.load(Relaxed) <= RESPONSE_BYTES_MAX);
             let Some(key) = key else { return Ok((None, 0)) };
-            let page =
-                tx.stored_rows(&self.table(&asked.table).await?, &RowQuery::key(key)).await?;
+            let table = self.table(&asked.table).await?;
+            let page = tx.stored_rows(&table, &Selection::Key(key).query(&table)?).await?;
             let bytes = RESULT_BYTES + page.bytes();
             let is_kept = total_bytes.fetch_add(bytes, Relaxed) <= RESPONSE_BYTES_MAX;
             caller.reserve(total_bytes.load(Relaxed))?;
@@ -174,6 +175,10 @@ impl Gateway {
                 format!("the table {:?} that was read is deleted", range.table),
             ));
         }
+        let keys = match keys {
+            ReadRange::Key(key) => ReadRange::Key(table.stream().stored_key(key)?),
+            between => between,
+        };
         tx.declare_read(&table, keys, range.row_count as usize)
     }
 }
@@ -209,32 +214,21 @@ fn declare_page(
     Ok(ranges)
 }
 
-/// From a key, a prefix, a beginning and an end. With a prefix, the last two narrow it, to get the next page.
-pub(crate) fn select(fields: [&Option<Bytes>; 4]) -> Result<RowQuery> {
-    match fields {
-        [Some(key), None, None, None] => Ok(RowQuery::key(key)),
-        [Some(_), ..] => Err(malformed("key cannot be combined with prefix, begin or end")),
-        [None, prefix, begin, end] => {
-            let all = Range::prefix(prefix.as_deref().unwrap_or_default()).query()?;
-            let begin = all.begin.max(begin.clone().unwrap_or_default());
-            all.end
-                .iter()
-                .chain(end)
-                .min()
-                .map_or(Range::starting_at(&begin), |end| Range::between(&begin, end))
-                .query()
-        }
-    }
+pub(crate) fn encode_rows(table: &Table, rows: impl IntoIterator<Item = Row>) -> QueryResult {
+    let rows = rows.into_iter().map(|Row { key, value, position, .. }| v1::Row {
+        key: table.stream().shown_key(key),
+        value,
+        position: position_text(position),
+    });
+    let is_typed = table.stream().key_schema().map(|_| true);
+    QueryResult { rows: rows.collect(), is_typed, ..<_>::default() }
 }
 
-pub(crate) fn encode_row(row: Row) -> v1::Row {
-    v1::Row { key: row.key, value: row.value, position: position_text(row.position) }
-}
-
-fn encode_range(table: &Table, range: ReadRange, rows: &[Row]) -> v1::ReadRange {
+fn encode_range(table: &Table, asked: &Query, range: ReadRange, rows: &[Row]) -> v1::ReadRange {
     let row_count = range.count(rows) as u64;
     let (key, begin, end) = match range {
-        ReadRange::Key(key) => (Some(key), None, None),
+        // As it was spelled, for `Changes::check_spellings`.
+        ReadRange::Key(key) => (asked.key.clone().or(Some(key)), None, None),
         ReadRange::Between(begin, end) => (None, Some(begin), end),
     };
     v1::ReadRange {

@@ -2,10 +2,12 @@
 
 use core::time::Duration;
 
+use common::catalog::Kind;
+use common::internal::Selector;
 use millrace_client::{Code, Error, Result, Retention, Stream, Version};
 
 use crate::v1::{self, Empty};
-use crate::{Caller, Gateway, Permission, malformed};
+use crate::{Caller, Gateway, Permission, malformed, schemas};
 
 /// Streams in one response.
 const LISTED_MAX: usize = 10_000;
@@ -16,15 +18,21 @@ impl Gateway {
         caller: &dyn Caller,
         request: v1::CreateStreamRequest,
     ) -> Result<v1::Stream> {
-        let v1::CreateStreamRequest { name, is_table } = request;
+        let v1::CreateStreamRequest { name, is_table, schema } = request;
         caller.require(Permission::Describe(&name))?;
         // As in the SDKs, whoever uses a stream may open it.
         match self.db.find(&name).await {
-            Ok(stream) if stream.is_table() == is_table => return Ok(describe(&stream)),
+            Ok(stream) if stream.is_table() == is_table => {
+                schema.map_or(Ok(()), |schema| stream.check_takes(&schemas::decode(schema)))?;
+                return Ok(describe(&stream));
+            }
             Err(error) if error.code() != Code::UnknownStream => return Err(error),
             _ => caller.require(Permission::Admin(&name))?,
         }
-        let stream = if is_table {
+        let stream = if let Some(schema) = schema {
+            let kind = if is_table { Kind::Table } else { Kind::Plain };
+            self.db.open_typed(&name, kind, &schemas::decode(schema)).await?
+        } else if is_table {
             self.db.table(&name).await?.stream().clone()
         } else {
             self.db.stream(&name).await?
@@ -82,7 +90,12 @@ impl Gateway {
             .map(|(consumer, of)| v1::Cursor { consumer, version: of.through.0 });
         let retention = self.db.retention(&stream).await?;
         let (age_ms, size_bytes) = retention.limits();
+        let catalog =
+            self.db.retrying(|| self.db.session().look_up(vec![Selector::Id(stream.id())])).await?;
+        let properties = catalog.properties(stream.id());
         Ok(v1::DescribeStreamResponse {
+            schema: properties.map(|of| schemas::encode(&of.schema)),
+            unfinished_writers: properties.iter().flat_map(|of| of.writers.clone()).collect(),
             retention: Some(v1::Retention {
                 age_ms,
                 size_bytes,
@@ -170,7 +183,7 @@ impl Gateway {
             return Err(malformed("streams is empty"));
         }
         names.iter().try_for_each(|name| caller.require_cursor(consumer, name))?;
-        self.db.find_all(names).await
+        self.db.find_readable(names).await
     }
 }
 
@@ -179,7 +192,7 @@ pub(crate) fn describe(stream: &Stream) -> v1::Stream {
 }
 
 /// These calls may time out while their commit is on its way.
-fn unknown_if_transient(error: Error) -> Error {
+pub(crate) fn unknown_if_transient(error: Error) -> Error {
     if !error.is_retryable() {
         return error;
     }

@@ -172,17 +172,21 @@ impl Gateway {
 
 impl<'a> Transact<'a> {
     fn new(caller: &'a dyn Caller, request: &'a TransactRequest) -> Result<Self> {
-        let TransactRequest { conditions, reads, writes, appends, .. } = request;
+        let TransactRequest { conditions, reads, writes, appends, part, .. } = request;
         let conditions =
             conditions.iter().map(|one| Condition::new(caller, one)).collect::<Result<_>>()?;
         reads.iter().try_for_each(|query| caller.require(Permission::Read(&query.table)))?;
-        Ok(Self { conditions, reads, changes: Changes::new(caller, writes, appends)? })
+        let changes =
+            part.iter().try_fold(Changes::new(caller, writes, appends)?, Changes::with_part)?;
+        Ok(Self { conditions, reads, changes })
     }
 
     /// The table, key and amount of a request that has nothing else.
     fn only_add(&self) -> Option<(&'a str, &'a Bytes, i64)> {
         match (&self.changes.writes[..], self.changes.appends, &self.conditions[..], self.reads) {
-            (&[(table, Change::Add(key, amount))], [], [], []) => Some((table, key, amount)),
+            (&[(table, Change::Add(key, amount))], [], [], []) if self.changes.part.is_none() => {
+                Some((table, key, amount))
+            }
             _ => None,
         }
     }

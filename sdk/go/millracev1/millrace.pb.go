@@ -484,6 +484,7 @@ type TransactRequest struct {
 	// They see the rows before the writes, whether or not the conditions hold.
 	Reads         []*Query `protobuf:"bytes,3,rep,name=reads,proto3" json:"reads,omitempty"`
 	Writes        []*Write `protobuf:"bytes,4,rep,name=writes,proto3" json:"writes,omitempty"`
+	Part          *Part    `protobuf:"bytes,5,opt,name=part,proto3,oneof" json:"part,omitempty"`
 	Appends       []*Event `protobuf:"bytes,15,rep,name=appends,proto3" json:"appends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -547,11 +548,81 @@ func (x *TransactRequest) GetWrites() []*Write {
 	return nil
 }
 
+func (x *TransactRequest) GetPart() *Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
 func (x *TransactRequest) GetAppends() []*Event {
 	if x != nil {
 		return x.Appends
 	}
 	return nil
+}
+
+// A commit of a change that takes several. Pulls of the streams are `unfinished` until the last.
+type Part struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unique among those that may write the streams at once.
+	Writer string `protobuf:"bytes,1,opt,name=writer,proto3" json:"writer,omitempty"`
+	// They need schemas.
+	Streams       []string `protobuf:"bytes,2,rep,name=streams,proto3" json:"streams,omitempty"`
+	IsLast        bool     `protobuf:"varint,3,opt,name=is_last,json=isLast,proto3" json:"is_last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Part) Reset() {
+	*x = Part{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Part) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Part) ProtoMessage() {}
+
+func (x *Part) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Part.ProtoReflect.Descriptor instead.
+func (*Part) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Part) GetWriter() string {
+	if x != nil {
+		return x.Writer
+	}
+	return ""
+}
+
+func (x *Part) GetStreams() []string {
+	if x != nil {
+		return x.Streams
+	}
+	return nil
+}
+
+func (x *Part) GetIsLast() bool {
+	if x != nil {
+		return x.IsLast
+	}
+	return false
 }
 
 type WriteResponse struct {
@@ -584,7 +655,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -596,7 +667,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[7]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -609,7 +680,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{7}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WriteResponse) GetCommitted() bool {
@@ -709,7 +780,7 @@ type Query struct {
 
 func (x *Query) Reset() {
 	*x = Query{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -721,7 +792,7 @@ func (x *Query) String() string {
 func (*Query) ProtoMessage() {}
 
 func (x *Query) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[8]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -734,7 +805,7 @@ func (x *Query) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Query.ProtoReflect.Descriptor instead.
 func (*Query) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{8}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Query) GetTable() string {
@@ -792,14 +863,16 @@ type QueryResult struct {
 	// The scan stopped at its limit or at the size of a response, so more rows may follow the last one.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// What Commit must check for this result. Only Read sets it.
-	Ranges        []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	Ranges []*ReadRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// Set for a typed table, whose keys do not sort as bytes.
+	IsTyped       *bool `protobuf:"varint,4,opt,name=is_typed,json=isTyped,proto3,oneof" json:"is_typed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryResult) Reset() {
 	*x = QueryResult{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +884,7 @@ func (x *QueryResult) String() string {
 func (*QueryResult) ProtoMessage() {}
 
 func (x *QueryResult) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[9]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +897,7 @@ func (x *QueryResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResult.ProtoReflect.Descriptor instead.
 func (*QueryResult) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{9}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *QueryResult) GetRows() []*Row {
@@ -848,6 +921,13 @@ func (x *QueryResult) GetRanges() []*ReadRange {
 	return nil
 }
 
+func (x *QueryResult) GetIsTyped() bool {
+	if x != nil && x.IsTyped != nil {
+		return *x.IsTyped
+	}
+	return false
+}
+
 type Row struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -860,7 +940,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +952,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[10]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +965,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{10}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Row) GetKey() []byte {
@@ -924,7 +1004,7 @@ type ReadRange struct {
 
 func (x *ReadRange) Reset() {
 	*x = ReadRange{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1016,7 @@ func (x *ReadRange) String() string {
 func (*ReadRange) ProtoMessage() {}
 
 func (x *ReadRange) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[11]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +1029,7 @@ func (x *ReadRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRange.ProtoReflect.Descriptor instead.
 func (*ReadRange) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{11}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReadRange) GetTable() string {
@@ -1018,7 +1098,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1110,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[12]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1123,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{12}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Condition) GetTable() string {
@@ -1139,7 +1219,7 @@ type Write struct {
 
 func (x *Write) Reset() {
 	*x = Write{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1151,7 +1231,7 @@ func (x *Write) String() string {
 func (*Write) ProtoMessage() {}
 
 func (x *Write) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[13]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1164,7 +1244,7 @@ func (x *Write) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Write.ProtoReflect.Descriptor instead.
 func (*Write) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{13}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Write) GetTable() string {
@@ -1254,7 +1334,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1346,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[14]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1359,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{14}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Event) GetStream() string {
@@ -1334,7 +1414,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1426,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[15]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1439,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{15}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Header) GetName() []byte {
@@ -1386,7 +1466,7 @@ type StreamOffset struct {
 
 func (x *StreamOffset) Reset() {
 	*x = StreamOffset{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1478,7 @@ func (x *StreamOffset) String() string {
 func (*StreamOffset) ProtoMessage() {}
 
 func (x *StreamOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[16]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1491,7 @@ func (x *StreamOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOffset.ProtoReflect.Descriptor instead.
 func (*StreamOffset) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{16}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamOffset) GetStream() string {
@@ -1462,7 +1542,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1554,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[17]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1567,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{17}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PullRequest) GetStreams() []string {
@@ -1602,13 +1682,21 @@ type PullResponse struct {
 	// With `continue_after_deletions`, in the last part of a version: the streams that it deletes. Those that
 	// were deleted before the call began are only missing from `added`.
 	DeletedStreams []string `protobuf:"bytes,11,rep,name=deleted_streams,json=deletedStreams,proto3" json:"deleted_streams,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// One of the streams is in the middle of a source transaction or a snapshot that takes several commits.
+	// Show no results until a response without it. This and `schemas` need a prefix, or a stream that has a
+	// schema when the pull begins.
+	Unfinished bool `protobuf:"varint,12,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	// In the last part of a version: all schemas in the call's first version, and then the new ones.
+	Schemas []*StreamSchema `protobuf:"bytes,13,rep,name=schemas,proto3" json:"schemas,omitempty"`
+	// In the first response. Versions compare between pulls with the same id. 0 without any stream.
+	LogId         *uint64 `protobuf:"varint,14,opt,name=log_id,json=logId,proto3,oneof" json:"log_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1708,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[18]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1721,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{18}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PullResponse) GetVersion() uint64 {
@@ -1713,6 +1801,229 @@ func (x *PullResponse) GetDeletedStreams() []string {
 	return nil
 }
 
+func (x *PullResponse) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
+func (x *PullResponse) GetSchemas() []*StreamSchema {
+	if x != nil {
+		return x.Schemas
+	}
+	return nil
+}
+
+func (x *PullResponse) GetLogId() uint64 {
+	if x != nil && x.LogId != nil {
+		return *x.LogId
+	}
+	return 0
+}
+
+type StreamSchema struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Stream        string                 `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
+	Schema        *Schema                `protobuf:"bytes,2,opt,name=schema,proto3" json:"schema,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StreamSchema) Reset() {
+	*x = StreamSchema{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StreamSchema) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StreamSchema) ProtoMessage() {}
+
+func (x *StreamSchema) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StreamSchema.ProtoReflect.Descriptor instead.
+func (*StreamSchema) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *StreamSchema) GetStream() string {
+	if x != nil {
+		return x.Stream
+	}
+	return ""
+}
+
+func (x *StreamSchema) GetSchema() *Schema {
+	if x != nil {
+		return x.Schema
+	}
+	return nil
+}
+
+// The columns of rows, which are JSON objects. A request needs only `columns` and `key`.
+type Schema struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Columns []*Column              `protobuf:"bytes,1,rep,name=columns,proto3" json:"columns,omitempty"`
+	Key     []string               `protobuf:"bytes,2,rep,name=key,proto3" json:"key,omitempty"`
+	// Counts the stream's schemas from 1.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The stream was created with a schema, so the cluster enforces it. A table's keys are then JSON arrays.
+	IsTyped bool `protobuf:"varint,4,opt,name=is_typed,json=isTyped,proto3" json:"is_typed,omitempty"`
+	// The ingest source that writes the rows.
+	Source string `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`
+	// `debezium` if the values are envelopes around the rows.
+	Envelope      string `protobuf:"bytes,6,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Schema) Reset() {
+	*x = Schema{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Schema) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Schema) ProtoMessage() {}
+
+func (x *Schema) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Schema.ProtoReflect.Descriptor instead.
+func (*Schema) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Schema) GetColumns() []*Column {
+	if x != nil {
+		return x.Columns
+	}
+	return nil
+}
+
+func (x *Schema) GetKey() []string {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Schema) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Schema) GetIsTyped() bool {
+	if x != nil {
+		return x.IsTyped
+	}
+	return false
+}
+
+func (x *Schema) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *Schema) GetEnvelope() string {
+	if x != nil {
+		return x.Envelope
+	}
+	return ""
+}
+
+type Column struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Such as `bigint` or `decimal(10,2)`. See docs/src/schemas.md.
+	Type          string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	NotNull       bool   `protobuf:"varint,3,opt,name=not_null,json=notNull,proto3" json:"not_null,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Column) Reset() {
+	*x = Column{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Column) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Column) ProtoMessage() {}
+
+func (x *Column) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Column.ProtoReflect.Descriptor instead.
+func (*Column) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Column) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Column) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *Column) GetNotNull() bool {
+	if x != nil {
+		return x.NotNull
+	}
+	return false
+}
+
 type Record struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Stream string                 `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
@@ -1730,7 +2041,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1742,7 +2053,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[19]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1755,7 +2066,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{19}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Record) GetStream() string {
@@ -1828,7 +2139,7 @@ type AdvanceCursorRequest struct {
 
 func (x *AdvanceCursorRequest) Reset() {
 	*x = AdvanceCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2151,7 @@ func (x *AdvanceCursorRequest) String() string {
 func (*AdvanceCursorRequest) ProtoMessage() {}
 
 func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2164,7 @@ func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceCursorRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AdvanceCursorRequest) GetConsumer() string {
@@ -1896,7 +2207,7 @@ type DeleteCursorRequest struct {
 
 func (x *DeleteCursorRequest) Reset() {
 	*x = DeleteCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2219,7 @@ func (x *DeleteCursorRequest) String() string {
 func (*DeleteCursorRequest) ProtoMessage() {}
 
 func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2232,7 @@ func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCursorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteCursorRequest) GetConsumer() string {
@@ -1946,16 +2257,18 @@ func (x *DeleteCursorRequest) GetPrefix() string {
 }
 
 type CreateStreamRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	IsTable       bool                   `protobuf:"varint,2,opt,name=is_table,json=isTable,proto3" json:"is_table,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	IsTable bool                   `protobuf:"varint,2,opt,name=is_table,json=isTable,proto3" json:"is_table,omitempty"`
+	// Makes it typed. A table's schema has a key, and a stream's has none.
+	Schema        *Schema `protobuf:"bytes,3,opt,name=schema,proto3,oneof" json:"schema,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateStreamRequest) Reset() {
 	*x = CreateStreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2280,7 @@ func (x *CreateStreamRequest) String() string {
 func (*CreateStreamRequest) ProtoMessage() {}
 
 func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2293,7 @@ func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateStreamRequest.ProtoReflect.Descriptor instead.
 func (*CreateStreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateStreamRequest) GetName() string {
@@ -1995,6 +2308,65 @@ func (x *CreateStreamRequest) GetIsTable() bool {
 		return x.IsTable
 	}
 	return false
+}
+
+func (x *CreateStreamRequest) GetSchema() *Schema {
+	if x != nil {
+		return x.Schema
+	}
+	return nil
+}
+
+type SetSchemaRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Schema        *Schema                `protobuf:"bytes,2,opt,name=schema,proto3,oneof" json:"schema,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetSchemaRequest) Reset() {
+	*x = SetSchemaRequest{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetSchemaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetSchemaRequest) ProtoMessage() {}
+
+func (x *SetSchemaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetSchemaRequest.ProtoReflect.Descriptor instead.
+func (*SetSchemaRequest) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *SetSchemaRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetSchemaRequest) GetSchema() *Schema {
+	if x != nil {
+		return x.Schema
+	}
+	return nil
 }
 
 // Set one choice. A table takes `age_ms`, from each row's last write, or `forever`.
@@ -2012,7 +2384,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2396,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2409,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetRetentionRequest) GetName() string {
@@ -2084,7 +2456,7 @@ type StreamRequest struct {
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2468,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2481,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *StreamRequest) GetName() string {
@@ -2130,7 +2502,7 @@ type Stream struct {
 
 func (x *Stream) Reset() {
 	*x = Stream{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2514,7 @@ func (x *Stream) String() string {
 func (*Stream) ProtoMessage() {}
 
 func (x *Stream) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2527,7 @@ func (x *Stream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stream.ProtoReflect.Descriptor instead.
 func (*Stream) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Stream) GetName() string {
@@ -2180,19 +2552,22 @@ func (x *Stream) GetIsTable() bool {
 }
 
 type DescribeStreamResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Stream        *Stream                `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
-	FirstOffset   uint64                 `protobuf:"varint,2,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
-	NextOffset    uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
-	Cursors       []*Cursor              `protobuf:"bytes,4,rep,name=cursors,proto3" json:"cursors,omitempty"`
-	Retention     *Retention             `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Stream      *Stream                `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
+	FirstOffset uint64                 `protobuf:"varint,2,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	NextOffset  uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
+	Cursors     []*Cursor              `protobuf:"bytes,4,rep,name=cursors,proto3" json:"cursors,omitempty"`
+	Retention   *Retention             `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
+	Schema      *Schema                `protobuf:"bytes,6,opt,name=schema,proto3,oneof" json:"schema,omitempty"`
+	// The writers that are in the middle of a change of several commits.
+	UnfinishedWriters []string `protobuf:"bytes,7,rep,name=unfinished_writers,json=unfinishedWriters,proto3" json:"unfinished_writers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *DescribeStreamResponse) Reset() {
 	*x = DescribeStreamResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2579,7 @@ func (x *DescribeStreamResponse) String() string {
 func (*DescribeStreamResponse) ProtoMessage() {}
 
 func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2592,7 @@ func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeStreamResponse.ProtoReflect.Descriptor instead.
 func (*DescribeStreamResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DescribeStreamResponse) GetStream() *Stream {
@@ -2255,6 +2630,20 @@ func (x *DescribeStreamResponse) GetRetention() *Retention {
 	return nil
 }
 
+func (x *DescribeStreamResponse) GetSchema() *Schema {
+	if x != nil {
+		return x.Schema
+	}
+	return nil
+}
+
+func (x *DescribeStreamResponse) GetUnfinishedWriters() []string {
+	if x != nil {
+		return x.UnfinishedWriters
+	}
+	return nil
+}
+
 // As in SetRetentionRequest. The CLI and Kafka clients can set both limits.
 type Retention struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2268,7 +2657,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2280,7 +2669,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2293,7 +2682,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Retention) GetAgeMs() uint64 {
@@ -2334,7 +2723,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2346,7 +2735,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2359,7 +2748,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Cursor) GetConsumer() string {
@@ -2387,7 +2776,7 @@ type ListStreamsRequest struct {
 
 func (x *ListStreamsRequest) Reset() {
 	*x = ListStreamsRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2788,7 @@ func (x *ListStreamsRequest) String() string {
 func (*ListStreamsRequest) ProtoMessage() {}
 
 func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2801,7 @@ func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsRequest.ProtoReflect.Descriptor instead.
 func (*ListStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{29}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListStreamsRequest) GetPrefix() string {
@@ -2440,7 +2829,7 @@ type ListStreamsResponse struct {
 
 func (x *ListStreamsResponse) Reset() {
 	*x = ListStreamsResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2841,7 @@ func (x *ListStreamsResponse) String() string {
 func (*ListStreamsResponse) ProtoMessage() {}
 
 func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2854,7 @@ func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsResponse.ProtoReflect.Descriptor instead.
 func (*ListStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{30}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListStreamsResponse) GetStreams() []*Stream {
@@ -2490,7 +2879,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2891,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2904,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{31}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{36}
 }
 
 var File_millrace_v1_millrace_proto protoreflect.FileDescriptor
@@ -2557,7 +2946,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12\x1f\n" +
 	"\vretry_token\x18\x05 \x01(\tR\n" +
 	"retryToken\x12,\n" +
-	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\xec\x01\n" +
+	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\xa1\x02\n" +
 	"\x0fTransactRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x126\n" +
@@ -2565,8 +2954,14 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"conditions\x18\x02 \x03(\v2\x16.millrace.v1.ConditionR\n" +
 	"conditions\x12(\n" +
 	"\x05reads\x18\x03 \x03(\v2\x12.millrace.v1.QueryR\x05reads\x12*\n" +
-	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12,\n" +
-	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappends\"\x8a\x03\n" +
+	"\x06writes\x18\x04 \x03(\v2\x12.millrace.v1.WriteR\x06writes\x12*\n" +
+	"\x04part\x18\x05 \x01(\v2\x11.millrace.v1.PartH\x00R\x04part\x88\x01\x01\x12,\n" +
+	"\aappends\x18\x0f \x03(\v2\x12.millrace.v1.EventR\aappendsB\a\n" +
+	"\x05_part\"Q\n" +
+	"\x04Part\x12\x16\n" +
+	"\x06writer\x18\x01 \x01(\tR\x06writer\x12\x18\n" +
+	"\astreams\x18\x02 \x03(\tR\astreams\x12\x17\n" +
+	"\ais_last\x18\x03 \x01(\bR\x06isLast\"\x8a\x03\n" +
 	"\rWriteResponse\x12\x1c\n" +
 	"\tcommitted\x18\x01 \x01(\bR\tcommitted\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1a\n" +
@@ -2593,11 +2988,13 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\a_prefixB\b\n" +
 	"\x06_beginB\x06\n" +
 	"\x04_endB\b\n" +
-	"\x06_limit\"w\n" +
+	"\x06_limit\"\xa4\x01\n" +
 	"\vQueryResult\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.millrace.v1.RowR\x04rows\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12.\n" +
-	"\x06ranges\x18\x03 \x03(\v2\x16.millrace.v1.ReadRangeR\x06ranges\"I\n" +
+	"\x06ranges\x18\x03 \x03(\v2\x16.millrace.v1.ReadRangeR\x06ranges\x12\x1e\n" +
+	"\bis_typed\x18\x04 \x01(\bH\x00R\aisTyped\x88\x01\x01B\v\n" +
+	"\t_is_typed\"I\n" +
 	"\x03Row\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
@@ -2687,7 +3084,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_msB\x06\n" +
 	"\x04_keyB\r\n" +
-	"\v_key_prefix\"\x9a\x03\n" +
+	"\v_key_prefix\"\x96\x04\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -2700,8 +3097,28 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x0ftrimmed_streams\x18\t \x03(\tR\x0etrimmedStreams\x12+\n" +
 	"\x11incomplete_topics\x18\n" +
 	" \x03(\tR\x10incompleteTopics\x12'\n" +
-	"\x0fdeleted_streams\x18\v \x03(\tR\x0edeletedStreamsB\a\n" +
-	"\x05_done\"\x87\x02\n" +
+	"\x0fdeleted_streams\x18\v \x03(\tR\x0edeletedStreams\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\f \x01(\bR\n" +
+	"unfinished\x123\n" +
+	"\aschemas\x18\r \x03(\v2\x19.millrace.v1.StreamSchemaR\aschemas\x12\x1a\n" +
+	"\x06log_id\x18\x0e \x01(\x04H\x01R\x05logId\x88\x01\x01B\a\n" +
+	"\x05_doneB\t\n" +
+	"\a_log_id\"S\n" +
+	"\fStreamSchema\x12\x16\n" +
+	"\x06stream\x18\x01 \x01(\tR\x06stream\x12+\n" +
+	"\x06schema\x18\x02 \x01(\v2\x13.millrace.v1.SchemaR\x06schema\"\xb4\x01\n" +
+	"\x06Schema\x12-\n" +
+	"\acolumns\x18\x01 \x03(\v2\x13.millrace.v1.ColumnR\acolumns\x12\x10\n" +
+	"\x03key\x18\x02 \x03(\tR\x03key\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x19\n" +
+	"\bis_typed\x18\x04 \x01(\bR\aisTyped\x12\x16\n" +
+	"\x06source\x18\x05 \x01(\tR\x06source\x12\x1a\n" +
+	"\benvelope\x18\x06 \x01(\tR\benvelope\"K\n" +
+	"\x06Column\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\x12\x19\n" +
+	"\bnot_null\x18\x03 \x01(\bR\anotNull\"\x87\x02\n" +
 	"\x06Record\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1a\n" +
@@ -2722,10 +3139,16 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x18\n" +
 	"\astreams\x18\x02 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x03 \x01(\tH\x00R\x06prefix\x88\x01\x01B\t\n" +
-	"\a_prefix\"D\n" +
+	"\a_prefix\"\x81\x01\n" +
 	"\x13CreateStreamRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
-	"\bis_table\x18\x02 \x01(\bR\aisTable\"\xc4\x01\n" +
+	"\bis_table\x18\x02 \x01(\bR\aisTable\x120\n" +
+	"\x06schema\x18\x03 \x01(\v2\x13.millrace.v1.SchemaH\x00R\x06schema\x88\x01\x01B\t\n" +
+	"\a_schema\"c\n" +
+	"\x10SetSchemaRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
+	"\x06schema\x18\x02 \x01(\v2\x13.millrace.v1.SchemaH\x00R\x06schema\x88\x01\x01B\t\n" +
+	"\a_schema\"\xc4\x01\n" +
 	"\x13SetRetentionRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\x06age_ms\x18\x02 \x01(\x04H\x00R\x05ageMs\x88\x01\x01\x12\"\n" +
@@ -2740,14 +3163,17 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06Stream\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x19\n" +
-	"\bis_table\x18\x03 \x01(\bR\aisTable\"\xee\x01\n" +
+	"\bis_table\x18\x03 \x01(\bR\aisTable\"\xda\x02\n" +
 	"\x16DescribeStreamResponse\x12+\n" +
 	"\x06stream\x18\x01 \x01(\v2\x13.millrace.v1.StreamR\x06stream\x12!\n" +
 	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +
 	"\vnext_offset\x18\x03 \x01(\x04R\n" +
 	"nextOffset\x12-\n" +
 	"\acursors\x18\x04 \x03(\v2\x13.millrace.v1.CursorR\acursors\x124\n" +
-	"\tretention\x18\x05 \x01(\v2\x16.millrace.v1.RetentionR\tretention\"\xa6\x01\n" +
+	"\tretention\x18\x05 \x01(\v2\x16.millrace.v1.RetentionR\tretention\x120\n" +
+	"\x06schema\x18\x06 \x01(\v2\x13.millrace.v1.SchemaH\x00R\x06schema\x88\x01\x01\x12-\n" +
+	"\x12unfinished_writers\x18\a \x03(\tR\x11unfinishedWritersB\t\n" +
+	"\a_schema\"\xa6\x01\n" +
 	"\tRetention\x12\x1a\n" +
 	"\x06age_ms\x18\x01 \x01(\x04H\x00R\x05ageMs\x88\x01\x01\x12\"\n" +
 	"\n" +
@@ -2771,7 +3197,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\tOP_APPEND\x10\x01\x12\n" +
 	"\n" +
 	"\x06OP_PUT\x10\x02\x12\r\n" +
-	"\tOP_DELETE\x10\x032\x9f\a\n" +
+	"\tOP_DELETE\x10\x032\xdf\a\n" +
 	"\bMillrace\x12@\n" +
 	"\x06Append\x12\x1a.millrace.v1.AppendRequest\x1a\x1a.millrace.v1.WriteResponse\x12;\n" +
 	"\x04Read\x12\x18.millrace.v1.ReadRequest\x1a\x19.millrace.v1.ReadResponse\x12M\n" +
@@ -2783,7 +3209,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\rAdvanceCursor\x12!.millrace.v1.AdvanceCursorRequest\x1a\x12.millrace.v1.Empty\x12D\n" +
 	"\fDeleteCursor\x12 .millrace.v1.DeleteCursorRequest\x1a\x12.millrace.v1.Empty\x12E\n" +
 	"\fCreateStream\x12 .millrace.v1.CreateStreamRequest\x1a\x13.millrace.v1.Stream\x12D\n" +
-	"\fSetRetention\x12 .millrace.v1.SetRetentionRequest\x1a\x12.millrace.v1.Empty\x12Q\n" +
+	"\fSetRetention\x12 .millrace.v1.SetRetentionRequest\x1a\x12.millrace.v1.Empty\x12>\n" +
+	"\tSetSchema\x12\x1d.millrace.v1.SetSchemaRequest\x1a\x12.millrace.v1.Empty\x12Q\n" +
 	"\x0eDescribeStream\x12\x1a.millrace.v1.StreamRequest\x1a#.millrace.v1.DescribeStreamResponse\x12P\n" +
 	"\vListStreams\x12\x1f.millrace.v1.ListStreamsRequest\x1a .millrace.v1.ListStreamsResponse\x12>\n" +
 	"\fDeleteStream\x12\x1a.millrace.v1.StreamRequest\x1a\x12.millrace.v1.EmptyB3\n" +
@@ -2802,7 +3229,7 @@ func file_millrace_v1_millrace_proto_rawDescGZIP() []byte {
 }
 
 var file_millrace_v1_millrace_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_millrace_v1_millrace_proto_goTypes = []any{
 	(Op)(0),                        // 0: millrace.v1.Op
 	(*AppendRequest)(nil),          // 1: millrace.v1.AppendRequest
@@ -2812,89 +3239,103 @@ var file_millrace_v1_millrace_proto_goTypes = []any{
 	(*ReadStreamResponse)(nil),     // 5: millrace.v1.ReadStreamResponse
 	(*CommitRequest)(nil),          // 6: millrace.v1.CommitRequest
 	(*TransactRequest)(nil),        // 7: millrace.v1.TransactRequest
-	(*WriteResponse)(nil),          // 8: millrace.v1.WriteResponse
-	(*Query)(nil),                  // 9: millrace.v1.Query
-	(*QueryResult)(nil),            // 10: millrace.v1.QueryResult
-	(*Row)(nil),                    // 11: millrace.v1.Row
-	(*ReadRange)(nil),              // 12: millrace.v1.ReadRange
-	(*Condition)(nil),              // 13: millrace.v1.Condition
-	(*Write)(nil),                  // 14: millrace.v1.Write
-	(*Event)(nil),                  // 15: millrace.v1.Event
-	(*Header)(nil),                 // 16: millrace.v1.Header
-	(*StreamOffset)(nil),           // 17: millrace.v1.StreamOffset
-	(*PullRequest)(nil),            // 18: millrace.v1.PullRequest
-	(*PullResponse)(nil),           // 19: millrace.v1.PullResponse
-	(*Record)(nil),                 // 20: millrace.v1.Record
-	(*AdvanceCursorRequest)(nil),   // 21: millrace.v1.AdvanceCursorRequest
-	(*DeleteCursorRequest)(nil),    // 22: millrace.v1.DeleteCursorRequest
-	(*CreateStreamRequest)(nil),    // 23: millrace.v1.CreateStreamRequest
-	(*SetRetentionRequest)(nil),    // 24: millrace.v1.SetRetentionRequest
-	(*StreamRequest)(nil),          // 25: millrace.v1.StreamRequest
-	(*Stream)(nil),                 // 26: millrace.v1.Stream
-	(*DescribeStreamResponse)(nil), // 27: millrace.v1.DescribeStreamResponse
-	(*Retention)(nil),              // 28: millrace.v1.Retention
-	(*Cursor)(nil),                 // 29: millrace.v1.Cursor
-	(*ListStreamsRequest)(nil),     // 30: millrace.v1.ListStreamsRequest
-	(*ListStreamsResponse)(nil),    // 31: millrace.v1.ListStreamsResponse
-	(*Empty)(nil),                  // 32: millrace.v1.Empty
+	(*Part)(nil),                   // 8: millrace.v1.Part
+	(*WriteResponse)(nil),          // 9: millrace.v1.WriteResponse
+	(*Query)(nil),                  // 10: millrace.v1.Query
+	(*QueryResult)(nil),            // 11: millrace.v1.QueryResult
+	(*Row)(nil),                    // 12: millrace.v1.Row
+	(*ReadRange)(nil),              // 13: millrace.v1.ReadRange
+	(*Condition)(nil),              // 14: millrace.v1.Condition
+	(*Write)(nil),                  // 15: millrace.v1.Write
+	(*Event)(nil),                  // 16: millrace.v1.Event
+	(*Header)(nil),                 // 17: millrace.v1.Header
+	(*StreamOffset)(nil),           // 18: millrace.v1.StreamOffset
+	(*PullRequest)(nil),            // 19: millrace.v1.PullRequest
+	(*PullResponse)(nil),           // 20: millrace.v1.PullResponse
+	(*StreamSchema)(nil),           // 21: millrace.v1.StreamSchema
+	(*Schema)(nil),                 // 22: millrace.v1.Schema
+	(*Column)(nil),                 // 23: millrace.v1.Column
+	(*Record)(nil),                 // 24: millrace.v1.Record
+	(*AdvanceCursorRequest)(nil),   // 25: millrace.v1.AdvanceCursorRequest
+	(*DeleteCursorRequest)(nil),    // 26: millrace.v1.DeleteCursorRequest
+	(*CreateStreamRequest)(nil),    // 27: millrace.v1.CreateStreamRequest
+	(*SetSchemaRequest)(nil),       // 28: millrace.v1.SetSchemaRequest
+	(*SetRetentionRequest)(nil),    // 29: millrace.v1.SetRetentionRequest
+	(*StreamRequest)(nil),          // 30: millrace.v1.StreamRequest
+	(*Stream)(nil),                 // 31: millrace.v1.Stream
+	(*DescribeStreamResponse)(nil), // 32: millrace.v1.DescribeStreamResponse
+	(*Retention)(nil),              // 33: millrace.v1.Retention
+	(*Cursor)(nil),                 // 34: millrace.v1.Cursor
+	(*ListStreamsRequest)(nil),     // 35: millrace.v1.ListStreamsRequest
+	(*ListStreamsResponse)(nil),    // 36: millrace.v1.ListStreamsResponse
+	(*Empty)(nil),                  // 37: millrace.v1.Empty
 }
 var file_millrace_v1_millrace_proto_depIdxs = []int32{
-	15, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
-	9,  // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
-	12, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
-	10, // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
-	20, // 4: millrace.v1.ReadStreamResponse.records:type_name -> millrace.v1.Record
-	12, // 5: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
-	14, // 6: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
-	15, // 7: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
-	13, // 8: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
-	9,  // 9: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
-	14, // 10: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
-	15, // 11: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
-	17, // 12: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
-	10, // 13: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
-	11, // 14: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
-	12, // 15: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
-	16, // 16: millrace.v1.Event.headers:type_name -> millrace.v1.Header
-	20, // 17: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
-	26, // 18: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
-	0,  // 19: millrace.v1.Record.op:type_name -> millrace.v1.Op
-	16, // 20: millrace.v1.Record.headers:type_name -> millrace.v1.Header
-	26, // 21: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
-	29, // 22: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
-	28, // 23: millrace.v1.DescribeStreamResponse.retention:type_name -> millrace.v1.Retention
-	26, // 24: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
-	1,  // 25: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
-	2,  // 26: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
-	4,  // 27: millrace.v1.Millrace.ReadStream:input_type -> millrace.v1.ReadStreamRequest
-	6,  // 28: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
-	7,  // 29: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
-	18, // 30: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
-	21, // 31: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
-	22, // 32: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
-	23, // 33: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
-	24, // 34: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
-	25, // 35: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
-	30, // 36: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
-	25, // 37: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
-	8,  // 38: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
-	3,  // 39: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
-	5,  // 40: millrace.v1.Millrace.ReadStream:output_type -> millrace.v1.ReadStreamResponse
-	8,  // 41: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
-	8,  // 42: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
-	19, // 43: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
-	32, // 44: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
-	32, // 45: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
-	26, // 46: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
-	32, // 47: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
-	27, // 48: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
-	31, // 49: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
-	32, // 50: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
-	38, // [38:51] is the sub-list for method output_type
-	25, // [25:38] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	16, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
+	10, // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
+	13, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
+	11, // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
+	24, // 4: millrace.v1.ReadStreamResponse.records:type_name -> millrace.v1.Record
+	13, // 5: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
+	15, // 6: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
+	16, // 7: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
+	14, // 8: millrace.v1.TransactRequest.conditions:type_name -> millrace.v1.Condition
+	10, // 9: millrace.v1.TransactRequest.reads:type_name -> millrace.v1.Query
+	15, // 10: millrace.v1.TransactRequest.writes:type_name -> millrace.v1.Write
+	8,  // 11: millrace.v1.TransactRequest.part:type_name -> millrace.v1.Part
+	16, // 12: millrace.v1.TransactRequest.appends:type_name -> millrace.v1.Event
+	18, // 13: millrace.v1.WriteResponse.offsets:type_name -> millrace.v1.StreamOffset
+	11, // 14: millrace.v1.WriteResponse.results:type_name -> millrace.v1.QueryResult
+	12, // 15: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
+	13, // 16: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
+	17, // 17: millrace.v1.Event.headers:type_name -> millrace.v1.Header
+	24, // 18: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
+	31, // 19: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
+	21, // 20: millrace.v1.PullResponse.schemas:type_name -> millrace.v1.StreamSchema
+	22, // 21: millrace.v1.StreamSchema.schema:type_name -> millrace.v1.Schema
+	23, // 22: millrace.v1.Schema.columns:type_name -> millrace.v1.Column
+	0,  // 23: millrace.v1.Record.op:type_name -> millrace.v1.Op
+	17, // 24: millrace.v1.Record.headers:type_name -> millrace.v1.Header
+	22, // 25: millrace.v1.CreateStreamRequest.schema:type_name -> millrace.v1.Schema
+	22, // 26: millrace.v1.SetSchemaRequest.schema:type_name -> millrace.v1.Schema
+	31, // 27: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
+	34, // 28: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
+	33, // 29: millrace.v1.DescribeStreamResponse.retention:type_name -> millrace.v1.Retention
+	22, // 30: millrace.v1.DescribeStreamResponse.schema:type_name -> millrace.v1.Schema
+	31, // 31: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
+	1,  // 32: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
+	2,  // 33: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
+	4,  // 34: millrace.v1.Millrace.ReadStream:input_type -> millrace.v1.ReadStreamRequest
+	6,  // 35: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
+	7,  // 36: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
+	19, // 37: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
+	25, // 38: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
+	26, // 39: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
+	27, // 40: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
+	29, // 41: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
+	28, // 42: millrace.v1.Millrace.SetSchema:input_type -> millrace.v1.SetSchemaRequest
+	30, // 43: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
+	35, // 44: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
+	30, // 45: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
+	9,  // 46: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
+	3,  // 47: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
+	5,  // 48: millrace.v1.Millrace.ReadStream:output_type -> millrace.v1.ReadStreamResponse
+	9,  // 49: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
+	9,  // 50: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
+	20, // 51: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
+	37, // 52: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
+	37, // 53: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
+	31, // 54: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
+	37, // 55: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
+	37, // 56: millrace.v1.Millrace.SetSchema:output_type -> millrace.v1.Empty
+	32, // 57: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
+	36, // 58: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
+	37, // 59: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
+	46, // [46:60] is the sub-list for method output_type
+	32, // [32:46] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_millrace_v1_millrace_proto_init() }
@@ -2904,25 +3345,30 @@ func file_millrace_v1_millrace_proto_init() {
 	}
 	file_millrace_v1_millrace_proto_msgTypes[1].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[3].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[8].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[11].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[6].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[9].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[10].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[12].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[13].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[14].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[17].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[15].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[18].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[19].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[20].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[21].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[23].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[24].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[25].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[26].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[27].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[28].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[31].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_millrace_v1_millrace_proto_rawDesc), len(file_millrace_v1_millrace_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   32,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

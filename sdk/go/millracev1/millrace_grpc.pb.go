@@ -30,6 +30,7 @@ const (
 	Millrace_DeleteCursor_FullMethodName   = "/millrace.v1.Millrace/DeleteCursor"
 	Millrace_CreateStream_FullMethodName   = "/millrace.v1.Millrace/CreateStream"
 	Millrace_SetRetention_FullMethodName   = "/millrace.v1.Millrace/SetRetention"
+	Millrace_SetSchema_FullMethodName      = "/millrace.v1.Millrace/SetSchema"
 	Millrace_DescribeStream_FullMethodName = "/millrace.v1.Millrace/DescribeStream"
 	Millrace_ListStreams_FullMethodName    = "/millrace.v1.Millrace/ListStreams"
 	Millrace_DeleteStream_FullMethodName   = "/millrace.v1.Millrace/DeleteStream"
@@ -61,7 +62,9 @@ type MillraceClient interface {
 	CreateStream(ctx context.Context, in *CreateStreamRequest, opts ...grpc.CallOption) (*Stream, error)
 	// Sets how long a stream keeps its records, or a table its rows.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*Empty, error)
-	// Returns a stream's offsets, cursors and retention.
+	// Replaces a stream's schema. That of a typed stream may only grow.
+	SetSchema(ctx context.Context, in *SetSchemaRequest, opts ...grpc.CallOption) (*Empty, error)
+	// Returns a stream's offsets, cursors, retention and schema.
 	DescribeStream(ctx context.Context, in *StreamRequest, opts ...grpc.CallOption) (*DescribeStreamResponse, error)
 	// Lists the streams and tables that the caller may see, by name.
 	ListStreams(ctx context.Context, in *ListStreamsRequest, opts ...grpc.CallOption) (*ListStreamsResponse, error)
@@ -186,6 +189,16 @@ func (c *millraceClient) SetRetention(ctx context.Context, in *SetRetentionReque
 	return out, nil
 }
 
+func (c *millraceClient) SetSchema(ctx context.Context, in *SetSchemaRequest, opts ...grpc.CallOption) (*Empty, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Empty)
+	err := c.cc.Invoke(ctx, Millrace_SetSchema_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *millraceClient) DescribeStream(ctx context.Context, in *StreamRequest, opts ...grpc.CallOption) (*DescribeStreamResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DescribeStreamResponse)
@@ -242,7 +255,9 @@ type MillraceServer interface {
 	CreateStream(context.Context, *CreateStreamRequest) (*Stream, error)
 	// Sets how long a stream keeps its records, or a table its rows.
 	SetRetention(context.Context, *SetRetentionRequest) (*Empty, error)
-	// Returns a stream's offsets, cursors and retention.
+	// Replaces a stream's schema. That of a typed stream may only grow.
+	SetSchema(context.Context, *SetSchemaRequest) (*Empty, error)
+	// Returns a stream's offsets, cursors, retention and schema.
 	DescribeStream(context.Context, *StreamRequest) (*DescribeStreamResponse, error)
 	// Lists the streams and tables that the caller may see, by name.
 	ListStreams(context.Context, *ListStreamsRequest) (*ListStreamsResponse, error)
@@ -287,6 +302,9 @@ func (UnimplementedMillraceServer) CreateStream(context.Context, *CreateStreamRe
 }
 func (UnimplementedMillraceServer) SetRetention(context.Context, *SetRetentionRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetRetention not implemented")
+}
+func (UnimplementedMillraceServer) SetSchema(context.Context, *SetSchemaRequest) (*Empty, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetSchema not implemented")
 }
 func (UnimplementedMillraceServer) DescribeStream(context.Context, *StreamRequest) (*DescribeStreamResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DescribeStream not implemented")
@@ -491,6 +509,24 @@ func _Millrace_SetRetention_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Millrace_SetSchema_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetSchemaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MillraceServer).SetSchema(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Millrace_SetSchema_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MillraceServer).SetSchema(ctx, req.(*SetSchemaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Millrace_DescribeStream_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StreamRequest)
 	if err := dec(in); err != nil {
@@ -587,6 +623,10 @@ var Millrace_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetRetention",
 			Handler:    _Millrace_SetRetention_Handler,
+		},
+		{
+			MethodName: "SetSchema",
+			Handler:    _Millrace_SetSchema_Handler,
 		},
 		{
 			MethodName: "DescribeStream",

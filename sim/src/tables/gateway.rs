@@ -87,8 +87,14 @@ impl Application {
                 equals: found,
                 ..<_>::default()
             }];
-            let request =
-                TransactRequest { request_id, conditions, reads: Vec::new(), writes, appends };
+            let request = TransactRequest {
+                part: None,
+                request_id,
+                conditions,
+                reads: Vec::new(),
+                writes,
+                appends,
+            };
             self.send_twice(async || gateway.transact(&Unrestricted, request.clone()).await).await
         };
         self.count(if response.committed { "api.commits" } else { "api.refusals" });

@@ -102,8 +102,23 @@ pub struct TransactRequest {
     pub reads: ::prost::alloc::vec::Vec<Query>,
     #[prost(message, repeated, tag = "4")]
     pub writes: ::prost::alloc::vec::Vec<Write>,
+    #[prost(message, optional, tag = "5")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: ::core::option::Option<Part>,
     #[prost(message, repeated, tag = "15")]
     pub appends: ::prost::alloc::vec::Vec<Event>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Part {
+    #[prost(string, tag = "1")]
+    pub writer: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    #[serde(alias = "isLast")]
+    pub is_last: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -179,6 +194,10 @@ pub struct QueryResult {
     pub more: bool,
     #[prost(message, repeated, tag = "3")]
     pub ranges: ::prost::alloc::vec::Vec<ReadRange>,
+    #[prost(bool, optional, tag = "4")]
+    #[serde(alias = "isTyped")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_typed: ::core::option::Option<bool>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -424,6 +443,55 @@ pub struct PullResponse {
     #[prost(string, repeated, tag = "11")]
     #[serde(alias = "deletedStreams")]
     pub deleted_streams: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "12")]
+    pub unfinished: bool,
+    #[prost(message, repeated, tag = "13")]
+    pub schemas: ::prost::alloc::vec::Vec<StreamSchema>,
+    #[prost(uint64, optional, tag = "14")]
+    #[serde(alias = "logId")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub log_id: ::core::option::Option<u64>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamSchema {
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub schema: ::core::option::Option<Schema>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Schema {
+    #[prost(message, repeated, tag = "1")]
+    pub columns: ::prost::alloc::vec::Vec<Column>,
+    #[prost(string, repeated, tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    #[serde(with = "crate::json")]
+    pub revision: u64,
+    #[prost(bool, tag = "4")]
+    #[serde(alias = "isTyped")]
+    pub is_typed: bool,
+    #[prost(string, tag = "5")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub envelope: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Column {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    #[serde(alias = "notNull")]
+    pub not_null: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -482,13 +550,26 @@ pub struct DeleteCursorRequest {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateStreamRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     #[serde(alias = "isTable")]
     pub is_table: bool,
+    #[prost(message, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: ::core::option::Option<Schema>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetSchemaRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: ::core::option::Option<Schema>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -550,6 +631,12 @@ pub struct DescribeStreamResponse {
     pub cursors: ::prost::alloc::vec::Vec<Cursor>,
     #[prost(message, optional, tag = "5")]
     pub retention: ::core::option::Option<Retention>,
+    #[prost(message, optional, tag = "6")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: ::core::option::Option<Schema>,
+    #[prost(string, repeated, tag = "7")]
+    #[serde(alias = "unfinishedWriters")]
+    pub unfinished_writers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use common::Offset;
+use common::schema::key;
 use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::cursor::Cursor;
@@ -124,7 +125,7 @@ impl Part {
                 [next.map(|batch| batch.offsets().start), self.cursor.next_stored_offset()];
             let until = starts.into_iter().flatten().min().unwrap_or(Offset(u64::MAX));
             if !self.is_full {
-                self.encode(until, limit, response_bytes == 0);
+                self.encode(gateway, until, limit, response_bytes == 0);
             }
             if self.cursor.offset < until || self.failure.is_some() {
                 break;
@@ -179,11 +180,19 @@ impl Part {
     }
 
     /// Writes pulled records until the cursor reaches `until`, or the part `bytes_max`.
-    fn encode(&mut self, until: Offset, bytes_max: usize, starts_response: bool) {
+    fn encode(
+        &mut self,
+        gateway: &Gateway,
+        until: Offset,
+        bytes_max: usize,
+        starts_response: bool,
+    ) {
         // Between cached batches, each small run of records would keep such a buffer allocated.
         if self.batches.is_empty() {
             self.writer.reserve(self.cursor.held_bytes.min(bytes_max.saturating_sub(self.bytes())));
         }
+        let stream = self.range.state.stream;
+        let is_typed = gateway.store.state().catalog.key_schema(stream).is_some();
         let drained = self.cursor.drain_until(until, |offset, run, record| {
             self.writer.set_leader_epoch(self.epochs.at(run.position.version));
             if self.encoding.shows_versions {
@@ -192,7 +201,9 @@ impl Part {
             let is_first = starts_response && self.batches_bytes + self.writer.bytes() == 0;
             let limit =
                 if is_first { usize::MAX } else { bytes_max.saturating_sub(self.batches_bytes) };
-            self.writer.push(offset, run.commit_time, record, limit)
+            let (shown, mut record) = (is_typed.then(|| key::to_json(record.key)), *record);
+            record.key = shown.as_deref().unwrap_or(record.key);
+            self.writer.push(offset, run.commit_time, &record, limit)
         });
         self.failure = self.failure.take().or(drained.err());
     }

@@ -169,7 +169,9 @@ impl Gateway {
                 _ => fail(Kafka::InvalidRequiredAcks, "acks must be -1, 0 or 1"),
             };
             let verbatim = decoded.as_ref().ok().and_then(|(_, verbatim)| *verbatim);
-            let batch = decoded.map(|(batch, _)| batch);
+            let mut batch = decoded.map(|(batch, _)| batch);
+            let typed_table =
+                batch.as_mut().ok().and_then(|batch| self.store_keys(topic, index, batch));
             bytes += batch.as_ref().map_or(0, |batch| batch.records.len());
             let is_last = batch.is_err() || bytes >= bytes_max / 8;
             incoming.push(Incoming {
@@ -182,7 +184,8 @@ impl Gateway {
                 refusal: None,
                 wire_bytes: data.len(),
                 batch,
-                verbatim,
+                verbatim: verbatim.filter(|_| typed_table.is_none()),
+                typed_table,
             });
             if is_last {
                 break;

@@ -28,6 +28,8 @@ pub(super) struct Incoming<'a> {
     pub(super) refusal: Option<Failure>,
     pub(super) wire_bytes: usize,
     pub(super) batch: Result<Batch>,
+    /// The table for which the batch's keys were converted.
+    pub(super) typed_table: Option<StreamId>,
     pub(super) verbatim: Option<Verbatim<'a>>,
 }
 
@@ -124,6 +126,9 @@ impl<'a> Plan<'a> {
             );
         }
         let batch = incoming.batch.as_ref().map_err(Clone::clone)?;
+        if incoming.typed_table != self.state.catalog.key_schema(stream).map(|_| stream) {
+            return fail(Kafka::UnknownTopicOrPartition, "the topic has just been created");
+        }
         if let Some((_, failure)) =
             self.gateway.invalid_records(self.state, (stream, settings), batch).next()
         {

@@ -3,7 +3,7 @@
 //! A table's limits are checked here although the proxy does so too. Its refusal would fail the other batches
 //! of the commit, and would leave a decided transaction unable to finish.
 
-use common::record::{Op, borrowed_records};
+use common::record::{Op, borrowed_records, records};
 use common::{Code, StreamId, table};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
@@ -26,12 +26,21 @@ impl Gateway {
         batch: &Batch,
     ) -> impl Iterator<Item = (i32, Failure)> {
         let is_table = state.is_table(stream);
-        let is_checked = is_table || (batch.has_null_key && settings.compacts());
+        let needs_keys = is_table || (batch.has_null_key && settings.compacts());
+        let schema = state.catalog.schema(stream).filter(|of| of.is_typed).cloned();
+        let is_checked = needs_keys || schema.is_some();
         let records = borrowed_records(if is_checked { &batch.records } else { &[] }).flatten();
         (0..).zip(records).filter_map(move |(index, record)| {
-            if record.op == Op::Append {
+            if needs_keys && record.op == Op::Append {
                 let message = "a compacted topic needs a key in every record";
                 return Some((index, Failure::new(Kafka::InvalidRecord, message)));
+            }
+            if let Some(schema) = &schema {
+                // This explains a key that could not be converted.
+                let key = if is_table { schema.stored_key(record.key).map(drop) } else { Ok(()) };
+                if let Err(refusal) = key.and_then(|()| schema.check_record(&record)) {
+                    return Some((index, Failure::new(Kafka::InvalidRecord, refusal.detail)));
+                }
             }
             let refusal = is_table
                 .then(|| table::check_record(&self.config.knobs, stream, &record))?
@@ -44,6 +53,25 @@ impl Gateway {
             };
             Some((index, Failure::new(error, refusal.detail)))
         })
+    }
+
+    /// Converts the keys of a batch for a typed table, and returns that table.
+    pub(super) fn store_keys(
+        &self,
+        topic: &str,
+        index: i32,
+        batch: &mut Batch,
+    ) -> Option<StreamId> {
+        let state = self.store.state();
+        let table = state.partition(topic, index).ok()?.0;
+        let schema = state.catalog.key_schema(table)?;
+        let mut converted = bytes::BytesMut::with_capacity(batch.records.len());
+        for mut record in records(&batch.records).flatten() {
+            record.key = schema.stored_key(&record.key).unwrap_or(record.key);
+            record.encode(&mut converted);
+        }
+        batch.records = converted.freeze();
+        Some(table)
     }
 
     /// For a response with INVALID_RECORD.

@@ -19,7 +19,9 @@ import millrace.v1.ReadRequest;
 import millrace.v1.ReadResponse;
 import millrace.v1.ReadStreamRequest;
 import millrace.v1.ReadStreamResponse;
+import millrace.v1.Schema;
 import millrace.v1.SetRetentionRequest;
+import millrace.v1.SetSchemaRequest;
 import millrace.v1.Stream;
 import millrace.v1.StreamRequest;
 import millrace.v1.TransactRequest;
@@ -139,6 +141,18 @@ public final class Client implements AutoCloseable {
     public Stream createTable(String name) {
         var request = CreateStreamRequest.newBuilder().setName(name).setIsTable(true);
         return write(MillraceGrpc.getCreateStreamMethod(), request.build());
+    }
+
+    /** Creates a typed table, or a typed stream if the schema has no key, unless it exists. */
+    public Stream createTyped(String name, Schema schema) {
+        var request = CreateStreamRequest.newBuilder().setName(name).setIsTable(schema.getKeyCount() > 0);
+        return write(MillraceGrpc.getCreateStreamMethod(), request.setSchema(schema).build());
+    }
+
+    /** Replaces a stream's schema. That of a typed stream may only grow. */
+    public void setSchema(String name, Schema schema) {
+        var request = SetSchemaRequest.newBuilder().setName(name).setSchema(schema);
+        write(MillraceGrpc.getSetSchemaMethod(), request.build());
     }
 
     public void setRetention(SetRetentionRequest request) {

@@ -4,8 +4,10 @@ import static com.google.protobuf.ByteString.copyFromUtf8;
 
 import com.google.protobuf.ByteString;
 import java.time.Duration;
-import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Comparator;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
@@ -34,6 +36,8 @@ public final class Transaction {
     private final Retries retries;
     private final CommitRequest.Builder commit = CommitRequest.newBuilder();
     private final Map<String, NavigableMap<ByteString, Write>> writes = new TreeMap<>();
+    // Two spellings of a typed key are one row.
+    private final Collection<Write> inOrder = new LinkedHashSet<>();
     private boolean hasRead;
     private boolean hasEnded;
 
@@ -62,33 +66,31 @@ public final class Transaction {
         return value.map(ByteString::toStringUtf8);
     }
 
-    /** The rows of a table, prefix or range: all, unless it has a limit. Own writes have no position. */
+    /**
+     * The rows of a table, prefix or range: all, unless it has a limit. Own writes have no position. Scan a
+     * typed table before writing to it.
+     */
     public List<Row> scan(Query query) {
-        var page = asRange(query);
+        checkOpen();
+        var rest = asRange(query);
         long limit = query.hasLimit() ? Integer.toUnsignedLong(query.getLimit()) : Long.MAX_VALUE;
-        var own = writesOf(query.getTable()).tailMap(page.getBegin(), true);
-        own = page.hasEnd() ? own.headMap(page.getEnd(), false) : own;
-        var unmerged = new ArrayDeque<>((query.getReverse() ? own.descendingMap() : own).values());
-        var order = query.getReverse() ? ORDER.reversed() : ORDER;
-        var rows = new TreeMap<ByteString, Row>(order);
-        while (rows.size() < limit) {
-            var result = read(page.setLimit((int) Math.min(PAGE_ROWS, limit - rows.size())));
-            result.getRowsList().forEach(row -> rows.put(row.getKey(), row));
-            if (!result.getMore()) {
-                unmerged.forEach(write -> apply(write, rows));
-                break;
+        var rows = new ArrayList<Row>();
+        for (boolean hasMore = true; hasMore && rows.size() < limit;) {
+            var page = read(rest.setLimit((int) Math.min(PAGE_ROWS, limit - rows.size())));
+            var covered = rest.clone();
+            hasMore = page.getMore();
+            if (hasMore) {
+                var last = page.getRows(page.getRowsCount() - 1).getKey();
+                covered = query.getReverse() ? covered.setBegin(last) : covered.setEnd(last.concat(ZERO));
+                rest = query.getReverse() ? rest.setEnd(last) : rest.setBegin(last.concat(ZERO));
             }
-            var last = rows.lastKey();
-            while (!unmerged.isEmpty() && order.compare(unmerged.peek().getKey(), last) <= 0) {
-                apply(unmerged.remove(), rows);
-            }
-            page = query.getReverse() ? page.setEnd(last) : page.setBegin(last.concat(ZERO));
+            rows.addAll(withOwnWrites(covered.build(), page));
         }
-        return rows.values().stream().limit(limit).toList();
+        return rows.stream().limit(limit).toList();
     }
 
     public void put(String table, ByteString key, ByteString value) {
-        writesOf(table).put(key, Write.newBuilder().setTable(table).setKey(key).setValue(value).build());
+        write(Write.newBuilder().setTable(table).setKey(key).setValue(value).build());
     }
 
     public void put(String table, String key, String value) {
@@ -104,7 +106,7 @@ public final class Transaction {
             throw MillraceException.permanent("malformed", "the TTL (" + ttl + ") must be positive");
         }
         var write = Write.newBuilder().setTable(table).setKey(key).setValue(value);
-        writesOf(table).put(key, write.setTtlMs(ttl.minusNanos(1).toMillis() + 1).build());
+        write(write.setTtlMs(ttl.minusNanos(1).toMillis() + 1).build());
     }
 
     public void put(String table, String key, String value, Duration ttl) {
@@ -112,7 +114,7 @@ public final class Transaction {
     }
 
     public void delete(String table, ByteString key) {
-        writesOf(table).put(key, Write.newBuilder().setTable(table).setKey(key).setDelete(true).build());
+        write(Write.newBuilder().setTable(table).setKey(key).setDelete(true).build());
     }
 
     public void delete(String table, String key) {
@@ -136,7 +138,7 @@ public final class Transaction {
     }
 
     void commit() {
-        writes.values().forEach(table -> commit.addAllWrites(table.values()));
+        commit.addAllWrites(inOrder);
         if (commit.getWritesCount() + commit.getAppendsCount() == 0) {
             return;
         }
@@ -162,6 +164,11 @@ public final class Transaction {
 
     void end() {
         hasEnded = true;
+    }
+
+    private void write(Write write) {
+        inOrder.remove(writesOf(write.getTable()).put(write.getKey(), write));
+        inOrder.add(write);
     }
 
     private QueryResult read(Query.Builder query) {
@@ -204,6 +211,22 @@ public final class Transaction {
         }
     }
 
+    /** The page has all stored rows of the range. */
+    private Collection<Row> withOwnWrites(Query range, QueryResult page) {
+        var own = writesOf(range.getTable());
+        if (own.isEmpty()) {
+            return page.getRowsList();
+        } else if (page.getIsTyped()) {
+            throw MillraceException.permanent("unsupported",
+                    "scan the typed table " + range.getTable() + " before writing to it");
+        }
+        var rows = new TreeMap<ByteString, Row>(range.getReverse() ? ORDER.reversed() : ORDER);
+        page.getRowsList().forEach(row -> rows.put(row.getKey(), row));
+        own = own.tailMap(range.getBegin(), true);
+        (range.hasEnd() ? own.headMap(range.getEnd()) : own).values().forEach(write -> apply(write, rows));
+        return rows.values();
+    }
+
     private static void apply(Write write, Map<ByteString, Row> rows) {
         var key = write.getKey();
         if (write.getDelete()) {
@@ -217,9 +240,6 @@ public final class Transaction {
     private static Query.Builder asRange(Query query) {
         if (query.hasKey() || query.hasPrefix() && (query.hasBegin() || query.hasEnd())) {
             throw MillraceException.permanent("malformed", "a scan takes either a prefix or a range");
-        }
-        if (query.hasEnd() && ORDER.compare(query.getBegin(), query.getEnd()) > 0) {
-            throw MillraceException.permanent("range_inverted", "the scan begins after its end");
         }
         if (!query.hasPrefix()) {
             return query.toBuilder();
