@@ -183,6 +183,14 @@ impl<'a> Ingester<'a> {
         transaction
     }
 
+    /// Like [`Self::as_owner`], at a current read version if the source logs its takeovers.
+    pub(crate) async fn begin_as_owner(&mut self) -> Result<Transaction> {
+        self.check_owner().await?;
+        let checked = self.takeover.map(|takeover| takeover.checked_through);
+        self.owned_through = self.owned_through.max(checked.unwrap_or_default());
+        Ok(self.as_owner(Transaction::new()))
+    }
+
     pub(crate) async fn submit(&mut self, transaction: Transaction, position: Position) {
         let mut transaction = self.as_owner(transaction);
         // The stored position resolves an unknown outcome, so no idempotency id is needed.

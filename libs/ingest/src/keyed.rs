@@ -31,6 +31,20 @@ pub(crate) struct Image {
 }
 
 impl KeyedChange {
+    pub(crate) fn images_mut(&mut self) -> impl Iterator<Item = &mut Image> {
+        let images = match self {
+            Self::Insert(row) | Self::Delete(row) => [Some(row), None],
+            Self::Update { old, new, .. } => [old.as_mut(), Some(new)],
+            Self::Truncate => [None, None],
+        };
+        images.into_iter().flatten()
+    }
+
+    /// Whether the new row needs columns of a row with another key.
+    pub(crate) fn moves_partial_row(&self) -> bool {
+        matches!(self, Self::Update { old: Some(old), new, is_partial: true } if old.key != new.key)
+    }
+
     /// Two records if the key changed, otherwise one.
     pub(crate) fn into_records(self) -> Vec<Record> {
         match self {

@@ -19,6 +19,7 @@ mod quickstart;
 mod record_json;
 mod register;
 mod retention;
+mod schema;
 mod serve;
 mod status;
 mod stream;

@@ -4,13 +4,15 @@ mod below_minimum;
 mod by_offset;
 mod reverse;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use cli_support::{escape, units};
 use client::{Client, Delivered, PullFrom};
+use common::internal::Selector;
 use common::message::StreamState;
+use common::schema::key;
 use common::{Filter, Offset, StreamId, TimeKind, TimeRange, Version};
 use ingest::import::parse_time_us;
 use millrace_client::gateway::{incomplete_topic_warning, incomplete_topics};
@@ -173,7 +175,10 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 (None, Vec::from_iter(by_trim_position(&states)))
             }
         };
-        let mut printer = Printer { args, output, client, names, cursor, first_offset, printed: 0 };
+        let typed =
+            if shortage.is_none() { typed_tables(&client, &names).await? } else { BTreeSet::new() };
+        let mut printer =
+            Printer { args, output, client, names, typed, cursor, first_offset, printed: 0 };
         // A pull has one start for all its streams, so it is reopened wherever more streams begin.
         let ends = starts.iter().skip(1).map(|(from, _)| *from).chain([until]);
         let mut begun = Vec::new();
@@ -207,6 +212,21 @@ async fn look_up<'a>(
         tracing::warn!("{}", incomplete_topic_warning(&topic));
     }
     Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))
+}
+
+/// A stream that is given by its id shows its stored keys, because such a pull needs no catalog.
+async fn typed_tables(
+    client: &Client,
+    names: &BTreeMap<StreamId, &str>,
+) -> Result<BTreeSet<StreamId>> {
+    let mut ids =
+        BTreeSet::from_iter(names.keys().copied().filter(|id| id.to_string() != names[id]));
+    if !ids.is_empty() {
+        let catalog =
+            client.handle().look_up(ids.iter().copied().map(Selector::Id).collect()).await?;
+        ids.retain(|id| catalog.key_schema(*id).is_some());
+    }
+    Ok(ids)
 }
 
 /// A position ahead of the log comes from another history. Waiting for it would skip records.
@@ -273,6 +293,8 @@ struct Printer<'a> {
     output: Output,
     client: Client,
     names: BTreeMap<StreamId, &'a str>,
+    /// The streams whose keys arrive in their stored form.
+    typed: BTreeSet<StreamId>,
     cursor: Option<PullCursor>,
     /// The first version may have earlier records.
     first_offset: Offset,
@@ -287,7 +309,9 @@ impl Printer<'_> {
         from: Version,
         until: Version,
     ) -> Result<()> {
-        let wanted = PullFrom::after(streams, from).filter(self.args.filter());
+        let (wanted, filter) = (PullFrom::after(streams, from), self.args.filter());
+        // A log server would compare stored keys.
+        let wanted = if self.typed.is_empty() { wanted.filter(filter.clone()) } else { wanted };
         let mut pull = self.client.pull_from(wanted).await?;
         // Without an end, wait for records rather than for a watermark.
         let want = if until == Version::MAX { Version::ZERO } else { until };
@@ -300,7 +324,15 @@ impl Printer<'_> {
             };
             through = pulled.through.min(until);
             for batch in pulled.batches.iter().filter(|batch| batch.version <= until) {
-                for record in batch.records()?.into_iter().filter(|of| of.offset >= first_offset) {
+                for mut record in
+                    batch.records()?.into_iter().filter(|of| of.offset >= first_offset)
+                {
+                    if self.typed.contains(&record.stream) {
+                        record.record.key = key::to_json(&record.record.key);
+                    }
+                    if !filter.matches_at(&record.record, batch.commit_time) {
+                        continue;
+                    }
                     // A cursor lies between versions: with one, the last version is printed whole.
                     if !self.is_at_limit() || self.cursor.is_some() {
                         self.print(&record)?;

@@ -15,18 +15,18 @@ use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::Exit;
 use super::output::Output;
 use super::retention::{LocateArgs, RetainArgs, locate, retain};
+use super::schema::{self, CreateArgs, FinishArgs, SchemaArgs};
 
 /// What to do with streams.
 #[derive(Subcommand, Debug)]
 pub(crate) enum StreamVerb {
     /// Creates a stream.
     #[command(after_help = "Example:\n  millrace stream create orders --dir ./data")]
-    Create {
-        /// Stream name, from the characters A-Za-z0-9._/-
-        name: String,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
+    Create(CreateArgs),
+    /// Shows or sets the columns of a stream or table. Exits with 1 if it has none.
+    Schema(SchemaArgs),
+    /// Lets readers continue without the rest of a change whose writer is gone for good.
+    Finish(FinishArgs),
     /// Lists the names and ids of all streams.
     #[command(after_help = "Example:\n  millrace stream list --dir ./data -o json")]
     List {
@@ -99,11 +99,9 @@ pub(crate) enum StreamVerb {
 pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
     block_on(async {
         match verb {
-            StreamVerb::Create { name, connect } => {
-                let stream = connect.open().await?.create_stream(name).await?;
-                let json = json!({"name": name, "stream": stream.0});
-                output.print(&json, || format!("{name} is {stream}"))?;
-            }
+            StreamVerb::Create(args) => schema::create(args, Kind::Plain, output).await?,
+            StreamVerb::Schema(args) => return schema::show(args, output).await,
+            StreamVerb::Finish(args) => return schema::finish(args, output).await,
             StreamVerb::List { connect } => {
                 let catalog = connect.open().await?.handle().catalog(Catalog::clone).await?;
                 for (name, stream) in catalog.iter() {

@@ -15,12 +15,13 @@ use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use super::record_json::add_base64;
+use super::schema::{CreateArgs, create};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum TableVerb {
     /// Creates a table. `stream delete` deletes it.
     #[command(after_help = "Example:\n  millrace table create seats --dir ./data")]
-    Create(Target),
+    Create(CreateArgs),
     /// Lists the names and ids of all tables.
     #[command(after_help = "Example:\n  millrace table list --dir ./data")]
     List(ConnectArgs),
@@ -100,7 +101,7 @@ pub(crate) struct Source {
 pub(crate) struct ScanArgs {
     #[command(flatten)]
     source: Source,
-    /// Only keys that start with this.
+    /// Only keys that start with this; in a typed table, with these values, as in [7].
     #[arg(long, conflicts_with_all = ["from", "to"])]
     prefix: Option<OsString>,
     /// First key, inclusive.
@@ -132,7 +133,7 @@ pub(crate) struct ExpireArgs {
 pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
     block_on(async {
         match verb {
-            TableVerb::Create(target) => create(target, output).await?,
+            TableVerb::Create(args) => create(args, Kind::Table, output).await?,
             TableVerb::List(connect) => list(connect, output).await?,
             TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
             TableVerb::Expire(args) => expire(args, output).await?,
@@ -157,11 +158,6 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
         }
         Ok(Exit::Done)
     })
-}
-
-async fn create(Target { name, connect }: &Target, output: Output) -> Result<()> {
-    let stream = connect.open().await?.handle().create_of_kind(name.clone(), Kind::Table).await?;
-    output.print(&json!({"name": name, "stream": stream.0}), || format!("{name} is {stream}"))
 }
 
 async fn list(connect: &ConnectArgs, output: Output) -> Result<()> {

@@ -150,10 +150,28 @@ fn a_table_keeps_its_retention_and_its_one_partition() {
     assert_eq!(wire.config("t", "max.message.bytes"), "5000");
 }
 
+#[test]
+fn a_typed_table_takes_only_its_rows_in_each_mode() {
+    let (_directory, node, mut producer) =
+        start_with(SMALL_FILES, &["--columns", "k int primary key"]);
+    for mode in MODES {
+        let wrong = producer.write(mode, Record::put("[1]", r#"{"k":2}"#));
+        assert_eq!(wrong, Err(Kafka::InvalidRecord.code()), "{mode:?}");
+        producer.write(mode, Record::put("[ 1 ]", r#"{"k":1}"#)).unwrap();
+    }
+    let keys = producer.wire.read_all("t").into_iter().map(|(_, record)| record.key);
+    assert_eq!(Vec::from_iter(keys), ["[1]"; MODES.len()]);
+    assert_eq!(node.cli(&["table", "get", "t", "[1]"]).one_json()["value"], r#"{"k":1}"#);
+}
+
 fn start(options: &[&str]) -> (TempDir, Node, Producer) {
+    start_with(options, &[])
+}
+
+fn start_with(options: &[&str], table_options: &[&str]) -> (TempDir, Node, Producer) {
     let (directory, node, mut wire) = crate::kafka::start(options);
     node.cli(&["stream", "delete", "t"]);
-    node.cli(&["table", "create", "t"]);
+    node.cli(&[&["table", "create", "t"], table_options].concat());
     let open = Open::begin(&mut wire, HOUR_MS);
     assert_eq!(open.end(&mut wire, false), 0);
     (directory, node, Producer { wire, open, sequences: Default::default() })

@@ -15,6 +15,7 @@ mod leases;
 mod prefixes;
 mod queues;
 mod retries;
+mod schemas;
 mod served;
 mod services;
 mod streams_figures;

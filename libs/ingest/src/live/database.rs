@@ -152,6 +152,8 @@ pub(super) struct Origin {
 pub(super) struct Table {
     pub(super) name: TableName,
     pub(super) definition: Definition,
+    /// With the types of its schema. None is NOT NULL, because the database's log does not show when that ends.
+    pub(super) columns: Vec<common::schema::Column>,
     /// Why it cannot be captured, with the remedy.
     pub(super) blocker: Option<String>,
     pub(super) is_published: bool,
@@ -220,6 +222,7 @@ impl Definition {
             || old.column_count != new.column_count;
         (old.oid, old.membership) != (new.oid, new.membership)
             || (is_rewritten && old.key_revision != new.key_revision)
+            || self.key.is_empty() != current.key.is_empty()
             || !self.identifying_columns().eq(current.identifying_columns())
             || (has_other_columns && (self.key.is_empty() || !ignores_column_changes))
     }

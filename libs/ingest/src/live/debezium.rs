@@ -1,4 +1,4 @@
-//! Debezium's JSON envelope, without a schema.
+//! Debezium's JSON envelope.
 
 use common::record::Record;
 use serde_json::json;

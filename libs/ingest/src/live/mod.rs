@@ -10,6 +10,7 @@
 //! database does not log as rows.
 
 mod coalesce;
+mod connect;
 mod database;
 mod debezium;
 mod errors;
@@ -20,6 +21,7 @@ mod mysql;
 mod old_rows;
 mod options;
 mod postgres;
+mod properties;
 mod reconcile;
 mod row_index;
 mod session;
@@ -100,6 +102,13 @@ async fn check(
     options: &Options,
     database: &mut impl Database,
 ) -> Result<Settings> {
+    if options.creates_typed && options.format != Format::Rows {
+        return errors::refuse(Code::Malformed, "--typed needs --format rows");
+    } else if options.creates_typed {
+        client.handle().require_protocol(common::wire::SCHEMA_PROTOCOL, "--typed").await?;
+    } else if options.embeds_schemas {
+        client.handle().require_protocol(common::wire::SCHEMA_PROTOCOL, "this format").await?;
+    }
     let settings = Settings::new(options, database.origin());
     if let Some(stored) = state::stored_settings(client, &options.source.name).await? {
         stored.check(&settings, options.resnapshot)?;

@@ -15,6 +15,10 @@ pub struct Options {
     pub source: Source,
     /// The format of the records.
     pub format: Format,
+    /// With [`Format::Debezium`], wrap each key and value with its Kafka Connect schema.
+    pub embeds_schemas: bool,
+    /// Create the missing streams as typed tables, or as typed streams without a key.
+    pub creates_typed: bool,
     /// The tables to capture.
     pub tables: TableFilter,
     /// Return after catching up, instead of following.
@@ -34,7 +38,7 @@ pub struct Options {
 pub enum Format {
     /// Puts and deletes of JSON rows; see [`client::row`].
     Rows,
-    /// Debezium's JSON envelope, without a schema.
+    /// Debezium's JSON envelope.
     Debezium,
 }
 
@@ -46,6 +50,8 @@ impl Options {
             source,
             format: Format::Rows,
             tables: TableFilter::default(),
+            creates_typed: false,
+            embeds_schemas: false,
             once: false,
             resnapshot: false,
             ignores_column_changes: false,

@@ -140,7 +140,7 @@ impl Reconciler {
     }
 
     fn add_envelope(&mut self, record: &Record) -> io::Result<()> {
-        match serde_json::from_slice(&record.value) {
+        match serde_json::from_slice(super::connect::payload(&record.value)) {
             Ok(Envelope { op: 't', .. }) => *self = Self::new(self.format),
             Ok(Envelope { before, after, .. }) => {
                 for (step, row) in [(REMOVE, before), (ADD, after)] {

@@ -14,6 +14,7 @@ use common::Code;
 use super::database::{Database, Definition, Table};
 use super::errors::refuse;
 use super::options::{Format, Options};
+use super::properties::{are_supported, schema_of};
 use super::sink::Sink;
 use super::state::TableState;
 use crate::change::TableName;
@@ -42,6 +43,8 @@ pub(super) struct Session<'s, 'a, D> {
 pub(super) struct Plan {
     selected: Vec<Table>,
     outdated: Vec<TableName>,
+    /// Tables that need a new schema and no snapshot, as after a longer VARCHAR.
+    undescribed: BTreeSet<TableName>,
     /// Dropped tables, and partitions that have left the parent through which they were selected.
     removed: Vec<TableName>,
     deselected: Vec<TableName>,
@@ -71,19 +74,36 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             self.database.publish(&plan.to_publish()).await?;
             if plan.is_stalled {
                 return refuse_blocked(&plan.selected);
-            } else if !plan.is_empty() {
-                self.synchronize(plan).await?;
-            } else if self.options.once {
-                return refuse_blocked(&plan.selected);
-            } else {
-                self.follow(None).await?;
             }
+            self.describe(&plan).await?;
+            if !plan.is_empty() {
+                self.synchronize(plan).await?;
+                continue;
+            }
+            self.sink.end_snapshots().await?;
+            if self.options.once {
+                return refuse_blocked(&plan.selected);
+            }
+            self.follow(None).await?;
         }
     }
 
     pub(super) async fn plan(&mut self) -> Result<Plan> {
-        self.sink.check_streams().await?;
-        let plan = Plan::new(self.database.tables().await?, self.sink.tables(), self.options);
+        let catalog = self.sink.check_streams().await?;
+        let mut plan = Plan::new(self.database.tables().await?, self.sink.tables(), self.options);
+        if are_supported(self.sink.client).await {
+            let differs = |table: &&Table| {
+                let (stream, schema) =
+                    (catalog.find(&self.sink.name_of(&table.name)), schema_of(table, self.options));
+                self.sink.is_synced(&table.name)
+                    && stream.is_some_and(|id| {
+                        catalog.property_change(id, Some(&schema), None).is_some()
+                    })
+                    && !plan.outdated.contains(&table.name)
+            };
+            plan.undescribed =
+                plan.selected.iter().filter(differs).map(|of| of.name.clone()).collect();
+        }
         for (table, blocker) in blocked(&plan.selected) {
             if self.warned.insert(table.clone()) {
                 tracing::warn!("{}: {table} is not captured: {blocker}", Code::SourceTable);
@@ -113,6 +133,17 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
         self.sink.flush().await
     }
 
+    async fn describe(&mut self, plan: &Plan) -> Result<()> {
+        if plan.undescribed.is_empty() {
+            return Ok(());
+        }
+        // The rows fit a new type only after the changes that precede it.
+        let head = self.database.head().await?;
+        self.follow(Some(&head)).await?;
+        let tables = plan.selected.iter().filter(|table| plan.undescribed.contains(&table.name));
+        self.sink.describe(&Vec::from_iter(tables)).await
+    }
+
     async fn synchronize(&mut self, plan: Plan) -> Result<()> {
         let Some(point) = self.database.begin_snapshot(&plan.outdated).await? else {
             self.is_waiting = true;
@@ -137,7 +168,7 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
                 self.copy(table).await.with_context(|| format!("snapshot of {}", table.name))?;
             }
         }
-        self.sink.flush().await?;
+        self.sink.end_snapshots().await?;
         self.database.end_snapshot().await
     }
 
@@ -156,13 +187,17 @@ impl<'s, 'a, D: Database> Session<'s, 'a, D> {
             stored => {
                 sink.set_state(name, TableState::Pending(table.definition.parents.clone()));
                 if stored.is_none() {
-                    sink.truncate_unknown_rows(name);
+                    sink.truncate_unknown_rows(name)?;
                 }
                 stored.filter(|rows| !rows.is_empty())
             }
         };
+        sink.mark_until_snapshots_end(name);
+        sink.describe(&[table]).await?;
         if let Some(mut rows) = stored {
-            self.database.scan(table, async |row| rows.add_current(&row)).await?;
+            self.database
+                .scan(table, async |row| rows.add_current(&sink.as_stored(name, row)?))
+                .await?;
             rows.differences(async |change| sink.write(name, change).await).await?;
         } else {
             self.database
@@ -225,12 +260,12 @@ impl Plan {
         tables.map(|table| &table.name).collect()
     }
 
-    /// Whether it must not wait for a snapshot: a stream gets stale, or the application's updates fail.
+    /// Whether it must not wait for a snapshot: a stream or schema gets stale, or the application fails.
     pub(super) fn is_urgent(&self) -> bool {
         let is_harmful = |table: &Table| {
             table.blocker.is_some() && table.is_published && !table.can_stay_published
         };
-        self.is_stalled || self.selected.iter().any(is_harmful)
+        self.is_stalled || !self.undescribed.is_empty() || self.selected.iter().any(is_harmful)
     }
 
     pub(super) const fn is_empty(&self) -> bool {

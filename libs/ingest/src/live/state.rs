@@ -34,7 +34,8 @@ const TABLE_PREFIX: &str = "table/";
 #[derive(Serialize, Deserialize)]
 pub(super) struct Settings {
     pub(super) origin: Origin,
-    format: Format,
+    /// As `--format` names it.
+    format: String,
     prefix: String,
 }
 
@@ -101,9 +102,12 @@ pub async fn remove_source(client: &Client, source: &str) -> Result<()> {
         streams.extend(client.find_stream(&name).await?);
     }
     if streams.is_empty() {
+        // An earlier removal may have been interrupted.
+        super::properties::finish_all(client, source).await?;
         return refuse(Code::UnknownStream, format!("there is no source {source:?}"));
     }
-    Ok(client.handle().delete_internal(streams).await?)
+    client.handle().delete_internal(streams).await?;
+    super::properties::finish_all(client, source).await
 }
 
 pub(super) async fn load(client: &Client, stream: StreamId) -> Result<State> {
@@ -173,13 +177,18 @@ impl Settings {
     pub(super) fn new(options: &Options, origin: &Origin) -> Self {
         Self {
             origin: origin.clone(),
-            format: options.format,
+            format: match options.format {
+                Format::Rows => "rows",
+                Format::Debezium if options.embeds_schemas => "debezium-schema",
+                Format::Debezium => "debezium",
+            }
+            .to_owned(),
             prefix: options.source.prefix.clone(),
         }
     }
 
     pub(super) fn check(&self, wanted: &Self, is_resnapshot: bool) -> Result<()> {
-        if (self.format, &self.prefix) != (wanted.format, &wanted.prefix) {
+        if (&self.format, &self.prefix) != (&wanted.format, &wanted.prefix) {
             let detail = format!(
                 "the source was created with --format {} --prefix {:?}; pass those, or use a new --source",
                 json!(self.format),

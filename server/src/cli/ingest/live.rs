@@ -84,6 +84,9 @@ struct LiveArgs {
     /// The format of the records.
     #[arg(long, value_enum, default_value = "rows")]
     format: RecordFormat,
+    /// Creates new tables as typed: only this source writes them, and their keys sort by value.
+    #[arg(long)]
+    typed: bool,
     /// File with the database password (default: the variable MILLRACE_SOURCE_PASSWORD).
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -112,6 +115,8 @@ enum RecordFormat {
     Rows,
     /// Debezium's JSON envelope, without a schema.
     Debezium,
+    /// The same with a Kafka Connect schema in each key and value, as JDBC sinks need.
+    DebeziumSchema,
 }
 
 pub(super) fn postgres(args: &PostgresArgs, output: Output) -> Result<Exit> {
@@ -188,9 +193,11 @@ impl LiveArgs {
         let mut options = Options::new(Source { name, prefix, trims_positions: true });
         options.format = match self.format {
             RecordFormat::Rows => Format::Rows,
-            RecordFormat::Debezium => Format::Debezium,
+            RecordFormat::Debezium | RecordFormat::DebeziumSchema => Format::Debezium,
         };
         options.tables = TableFilter::new(self.table.clone(), self.exclude.clone());
+        options.embeds_schemas = matches!(self.format, RecordFormat::DebeziumSchema);
+        options.creates_typed = self.typed;
         options.once = self.once;
         options.resnapshot = self.resnapshot;
         options.ignores_column_changes = self.ignore_column_changes;

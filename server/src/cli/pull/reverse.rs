@@ -23,6 +23,7 @@ pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Re
         output,
         client,
         names,
+        typed: Default::default(),
         cursor: None,
         first_offset: Offset::ZERO,
         printed: 0,

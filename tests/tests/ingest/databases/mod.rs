@@ -37,5 +37,6 @@ mod mysql;
 mod postgres;
 mod rig;
 mod scenarios;
+mod schemas;
 mod streams;
 mod versions;

@@ -17,6 +17,7 @@ pub(super) fn all(rig: &mut Rig) {
         interrupted_snapshot(rig, format);
     }
     interrupted_transaction(rig);
+    super::schemas::all(rig);
     takeover(rig);
     restored_backup(rig);
 }

@@ -8,7 +8,7 @@ use common::Code;
 use super::charset::Charsets;
 use super::connection::Connection;
 use super::source::MysqlSource;
-use super::types::Selected;
+use super::types::{Selected, data_type};
 use crate::change::TableName;
 use crate::live::database::{Column, Definition, Table};
 use crate::live::errors::refuse;
@@ -98,6 +98,7 @@ impl Server {
                 Table {
                     name,
                     definition,
+                    columns: Vec::new(),
                     blocker,
                     is_published: true,
                     can_stay_published: true,
@@ -118,6 +119,7 @@ impl Server {
                 .definition
                 .key
                 .extend(keys.contains(&[table_name, name.clone()]).then(|| name.clone()));
+            table.columns.push(common::schema::Column::new(&name, data_type(&kind)));
             table.definition.columns.push(Column { name, kind, type_revision: None });
             table.charsets.push(charset);
         }

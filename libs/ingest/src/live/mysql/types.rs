@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use chrono::DateTime;
+use common::schema::DataType;
 use mysql_common::binlog::decimal::Decimal;
 use mysql_common::binlog::time::MysqlTime;
 
@@ -41,6 +42,28 @@ pub(super) enum Stored {
     Enum { bytes: usize, labels: Vec<String> },
     Set { bytes: usize, labels: Vec<String> },
     Json { prefix_bytes: usize },
+}
+
+/// The schema's type for a `column_type`. TIME spans ±838 hours, so it stays text.
+pub(super) fn data_type(column_type: &str) -> DataType {
+    let sized = column_type.split(' ').next().unwrap_or_default();
+    let name = sized.split('(').next().unwrap_or_default();
+    match (name, column_type.contains(" unsigned")) {
+        ("tinyint" | "year", _) | ("smallint", false) => DataType::Smallint,
+        ("smallint" | "mediumint", _) | ("int", false) => DataType::Integer,
+        ("int", _) | ("bigint", false) => DataType::Bigint,
+        ("bit", _) if sized != "bit(64)" => DataType::Bigint,
+        ("bigint" | "bit", _) => DataType::Decimal(Some((20, 0))),
+        ("decimal" | "date" | "json", _) => sized.to_owned().into(),
+        ("float", _) => DataType::Real,
+        ("double", _) => DataType::Double,
+        ("datetime", _) => DataType::Timestamp,
+        ("timestamp", _) => DataType::Timestamptz,
+        _ if matches!(Selected::of(column_type), Some(Selected::Binary | Selected::Packed)) => {
+            DataType::Bytes
+        }
+        _ => DataType::Text(None),
+    }
 }
 
 impl Selected {

@@ -292,7 +292,12 @@ impl Postgres<'_> {
             .replace("$5", &(self.connection.major >= GENERATED_VERSION).to_string())
             .replace("$6", &oid.map_or_else(|| "NULL".to_owned(), |oid| format!("{oid}::oid")));
         let rows = self.connection.query(&sql).await?;
-        rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected)).collect()
+        let tables = rows.iter().map(|[json]| serde_json::from_str(json).map_err(unexpected));
+        let mut tables = tables.collect::<Result<Vec<Table>>>()?;
+        for column in tables.iter_mut().flat_map(|table| &mut table.columns) {
+            column.data_type = types::data_type(&column.data_type.to_string());
+        }
+        Ok(tables)
     }
 
     const fn publishes_generated(&self) -> bool {

@@ -40,7 +40,7 @@ struct Layout {
     columns: Vec<(u32, bool)>,
     shape: Shape,
     format: Format,
-    /// A stored column is missing or has another type. The catalog does not show that once it is undone.
+    /// A column is new, missing or of another type. The catalog does not show that once it is undone.
     is_altered: bool,
 }
 
@@ -154,7 +154,8 @@ impl Layout {
         let is_usable = (has_old_rows || has_old_keys)
             && definition.identifies_rows(&names)
             && definition.identifying_columns().all(has_same_type);
-        let is_altered = !definition.columns.iter().all(has_same_type);
+        let is_altered =
+            names.len() > definition.columns.len() || !definition.columns.iter().all(has_same_type);
         Ok(is_usable.then(|| Self {
             columns,
             shape: Shape::new(&names, &definition.key, format),

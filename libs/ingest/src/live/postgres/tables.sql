@@ -27,12 +27,19 @@ WITH RECURSIVE replicated AS MATERIALIZED (
         UNION ALL SELECT xmin FROM pg_attribute WHERE attrelid = t.typrelid
     ) members(xid)
     GROUP BY root
+), domains(root, base, modifier) AS (
+    -- Each domain, with the type that it restricts in the end.
+    SELECT d.oid, d.typbasetype, d.typtypmod
+    FROM pg_type d JOIN pg_type b ON b.oid = d.typbasetype WHERE b.typtype <> 'd'
+    UNION ALL
+    SELECT oid, base, modifier FROM domains JOIN pg_type ON typbasetype = root
 )
 SELECT json_build_object(
     'name', json_build_object('schema', n.nspname, 'name', c.relname),
     'is_published', p.tablename IS NOT NULL,
     'can_stay_published',
         NOT $3 OR (a.key IS NOT NULL AND NOT ($5 AND g.is_omitted AND c.relreplident = 'f')),
+    'columns', coalesce(a.typed_list, '[]'),
     'definition', json_build_object(
         'columns', coalesce(a.list, '[]'),
         'key', coalesce(a.key, '[]'),
@@ -108,11 +115,15 @@ LEFT JOIN pg_index i
 CROSS JOIN LATERAL (
     SELECT json_agg(json_build_object('name', attname, 'kind', atttypid::text, 'type_revision', t.revision)
             ORDER BY attnum) AS list,
+        json_agg(json_build_object('name', attname, 'not_null', false,
+                'type', format_type(coalesce(base, atttypid), coalesce(modifier, atttypmod)))
+            ORDER BY attnum) AS typed_list,
         json_agg(attname ORDER BY attnum) FILTER (WHERE is_key) AS key,
         sum(pg_attribute.xmin::text::int8) AS revision,
         sum(pg_attribute.xmin::text::int8) FILTER (WHERE is_key) AS key_revision
     FROM pg_attribute
     LEFT JOIN type_revisions t ON t.root = atttypid
+    LEFT JOIN domains ON domains.root = atttypid
     CROSS JOIN LATERAL (SELECT attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])) k(is_key)
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated::text = ANY (kinds)
 ) a

@@ -1,6 +1,7 @@
 //! Converts PostgreSQL's text output to JSON. [`Format::Rows`] spells values as wal2json does.
 
 use anyhow::Result;
+use common::schema::DataType;
 
 use crate::live::database::unexpected;
 use crate::live::options::Format;
@@ -12,6 +13,27 @@ const BYTEA: u32 = 17;
 const TIMESTAMPTZ: u32 = 1184;
 /// int8, int2, int4, oid, float4, float8 and numeric.
 const NUMBERS: [u32; 7] = [20, 21, 23, 26, 700, 701, 1700];
+
+/// The schema's type for the output of `format_type`. Any other type has its text.
+pub(super) fn data_type(name: &str) -> DataType {
+    match name.strip_suffix("[]") {
+        // Its elements are separated by semicolons.
+        Some("box") => return DataType::Text(None),
+        Some(element) => return DataType::Array(data_type(element).into()),
+        None => {}
+    }
+    let has_zone = name.ends_with(" with time zone");
+    match (name.split(['(', ' ']).next().unwrap_or_default(), DataType::from(name.to_owned())) {
+        ("timestamp", _) if has_zone => DataType::Timestamptz,
+        ("timestamp", _) => DataType::Timestamp,
+        ("time", _) if !has_zone => DataType::Time,
+        ("oid", _) => DataType::Bigint,
+        // Its scale is negative, or exceeds its precision.
+        ("numeric", DataType::Unknown(_)) => DataType::Decimal(None),
+        (_, DataType::Unknown(_)) => DataType::Text(None),
+        (_, same) => same,
+    }
+}
 
 pub(super) fn write(oid: u32, text: Option<&[u8]>, format: Format, out: &mut Json) -> Result<()> {
     match (oid, text) {

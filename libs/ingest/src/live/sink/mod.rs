@@ -1,6 +1,7 @@
 //! Writes a source's changes, table states and checkpoints to the log.
 
 mod batcher;
+mod marks;
 mod tables;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,14 +10,17 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result};
 use client::Transaction;
 use client::async_client::Client;
+use common::schema::source_key;
 use common::{Code, Knobs, StreamId};
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
+use self::marks::Marks;
+use self::tables::Output;
 use super::Metrics;
 use super::database::{BinlogPosition, Synced};
-use super::debezium::{Envelopes, Logged};
+use super::debezium::Logged;
 use super::metrics::now_us;
 use super::options::{Format, Options};
 use super::reconcile::FILE_ERROR;
@@ -37,7 +41,7 @@ const BACKLOG_AGE_US: i64 = 1_000_000;
 const BACKLOG_LINGER: Duration = Duration::from_millis(20);
 
 pub(super) struct Sink<'a> {
-    client: &'a Client,
+    pub(super) client: &'a Client,
     options: &'a Options,
     settings: &'a Settings,
     pub(super) metrics: &'a Metrics,
@@ -47,7 +51,9 @@ pub(super) struct Sink<'a> {
     commit_bytes_max: usize,
     state_stream: StreamId,
     tables: BTreeMap<TableName, TableState>,
-    outputs: BTreeMap<TableName, (StreamId, Envelopes)>,
+    outputs: BTreeMap<TableName, Output>,
+    marks: Marks,
+    has_typed_streams: bool,
     /// The rows of the synced tables whose old rows may differ from the database's; `None` if unknown.
     pub(super) indexes: BTreeMap<TableName, Option<RowIndex>>,
     /// The ordinal of the last submitted position.
@@ -82,6 +88,8 @@ impl<'a> Sink<'a> {
             state_stream,
             tables: BTreeMap::new(),
             outputs: BTreeMap::new(),
+            marks: Marks::default(),
+            has_typed_streams: false,
             indexes: BTreeMap::new(),
             ordinal: 0,
             submitted_at: Instant::now(),
@@ -105,7 +113,7 @@ impl<'a> Sink<'a> {
         self.batcher =
             Batcher::new(self.state_stream, self.commit_bytes_max, self.stored().cloned());
         self.tables = retry(|| state::load(self.client, self.state_stream)).await?.tables;
-        Ok(())
+        self.load_marks().await
     }
 
     /// Learns a lower commit limit from the cluster's refusal, its only mention. Returns any other error.
@@ -166,6 +174,9 @@ impl<'a> Sink<'a> {
         if !matches!(state, TableState::Synced(_)) {
             self.indexes.remove(table);
         }
+        if self.awaits_snapshot(&state) {
+            self.mark_until_snapshots_end(table);
+        }
         if self.tables.get(table) != Some(&state) {
             self.batcher.add(self.state_stream, &[table_record(table, &state)]);
             self.tables.insert(table.clone(), state);
@@ -173,10 +184,18 @@ impl<'a> Sink<'a> {
     }
 
     /// Adds a change of the open transaction, or else of a snapshot.
-    pub(super) async fn write(&mut self, table: &TableName, change: KeyedChange) -> Result<()> {
+    pub(super) async fn write(&mut self, table: &TableName, mut change: KeyedChange) -> Result<()> {
         if self.batcher.skip_repeat(table) {
             return Ok(());
         }
+        if !self.outputs.contains_key(table) {
+            Box::pin(self.open_output(table)).await?;
+        }
+        let output = &self.outputs[table];
+        change
+            .images_mut()
+            .try_for_each(|row| output.store_key(row))
+            .with_context(|| format!("table {table}"))?;
         let applied = match self.indexes.get_mut(table) {
             Some(Some(index)) => index.apply(change).context(FILE_ERROR)?,
             _ => Some(change),
@@ -185,13 +204,15 @@ impl<'a> Sink<'a> {
             self.require_snapshot(table, "a change does not match the rows of its stream");
             return self.submit().await;
         };
-        if !self.outputs.contains_key(table) {
-            Box::pin(self.open_output(table)).await?;
-        }
         if matches!(change, KeyedChange::Truncate) && self.options.format == Format::Debezium {
             Box::pin(self.delete_all(table)).await?;
+        } else if self.outputs[table].key_schema.is_some() && change.moves_partial_row() {
+            // Readers of a typed table fold each key by itself.
+            let reason =
+                "an update of its key lacks a large value; REPLICA IDENTITY FULL avoids that";
+            self.require_snapshot(table, reason);
         } else {
-            self.add(table, change);
+            self.add(table, change)?;
         }
         self.batcher.count(table);
         self.submit().await
@@ -232,12 +253,17 @@ impl<'a> Sink<'a> {
     /// Submits the closed batches.
     pub(super) async fn submit(&mut self) -> Result<()> {
         while let Some((batch, checkpoint)) = self.batcher.closed.pop_front() {
+            let is_part = checkpoint.as_ref().is_some_and(|of| of.part.is_some());
+            Box::pin(self.mark_before(&batch, is_part)).await?;
             let largest =
                 batch.sections.iter().max_by_key(|(_, section)| section.len()).map(|(id, _)| id);
-            let table = self.outputs.iter().find(|(_, (stream, _))| Some(stream) == largest);
+            let table = self.outputs.iter().find(|(_, of)| Some(&of.stream) == largest);
             let origin = table
                 .map_or_else(|| "checkpoint".to_owned(), |(table, _)| format!("table {table}"));
             let mut records = Transaction::new();
+            if self.has_typed_streams {
+                records.write_point(&source_key(&self.options.source.name));
+            }
             for (stream, section) in batch.sections {
                 records.append_encoded(stream, section.freeze());
             }
@@ -248,25 +274,31 @@ impl<'a> Sink<'a> {
             self.unreported.push_back((ordinal, batch.counts));
             // Boxed, because this function's future is created for each row.
             Box::pin(self.pipeline.submit(origin, records, batch.bytes, position)).await?;
+            Box::pin(self.mark_after(is_part)).await?;
             self.report();
         }
         Ok(())
     }
 
-    fn add(&mut self, table: &TableName, change: KeyedChange) {
-        let ((stream, envelopes), transaction) = (&self.outputs[table], self.batcher.transaction());
+    fn add(&mut self, table: &TableName, change: KeyedChange) -> Result<()> {
+        let (output, transaction) = (&self.outputs[table], self.batcher.transaction());
         let mut records = match self.options.format {
             Format::Rows => change.into_records(),
             Format::Debezium => {
                 let (index, binlog) = (self.batcher.change_count(table), &self.binlog_position);
-                envelopes
+                output
+                    .envelopes
                     .records(change, transaction.map(|header| Logged { header, index, binlog }))
             }
         };
         for record in &mut records {
             record.event_time_us = transaction.map(|header| header.time_us);
+            if let Some(connect) = output.connect.as_ref().filter(|_| !record.value.is_empty()) {
+                record.value = connect.wrap_envelope(&record.value)?;
+            }
         }
-        self.batcher.add(*stream, &records);
+        self.batcher.add(output.stream, &records);
+        Ok(())
     }
 
     fn has_backlog(&self) -> bool {

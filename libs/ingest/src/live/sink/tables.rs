@@ -1,37 +1,65 @@
 //! Opens and checks the streams of a source's tables, and reads their rows back.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use common::catalog::Kind;
+use common::catalog::{Catalog, Kind};
+use common::internal::{NewStream, PropertyChange, Selector};
 use common::record::records;
+use common::schema::Schema;
 use common::{Code, StreamId};
 use tokio::task::spawn_blocking;
 
 use super::Sink;
 use crate::change::TableName;
-use crate::keyed::KeyedChange;
+use crate::keyed::{Image, KeyedChange};
+use crate::live::connect::ConnectSchemas;
 use crate::live::database::Table;
 use crate::live::debezium::Envelopes;
 use crate::live::errors::refuse;
 use crate::live::options::Format;
+use crate::live::properties::{are_supported, look_up, schema_of};
 use crate::live::reconcile::{FILE_ERROR, Reconciler};
 use crate::live::row_index::RowIndex;
+use crate::position::position_stream;
 use crate::retry::{client_code, retry};
 use crate::streams::{fold_all, stream_name, target_kind};
 
 /// Each index keeps a file open.
 const INDEXES_MAX: usize = 256;
 
+/// Where a table's records go.
+pub(super) struct Output {
+    pub(super) stream: StreamId,
+    pub(super) envelopes: Envelopes,
+    /// Of a typed table.
+    pub(super) key_schema: Option<Arc<Schema>>,
+    pub(super) connect: Option<ConnectSchemas>,
+}
+
+impl Output {
+    /// Gives a row the key that its records have.
+    pub(super) fn store_key(&self, row: &mut Image) -> Result<()> {
+        match (&mut row.key, &self.key_schema, &self.connect) {
+            (Some(key), Some(schema), _) => *key = schema.stored_key(key)?,
+            (Some(key), _, Some(connect)) => *key = connect.wrap_key(key)?,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
 impl Sink<'_> {
     /// Refuses to continue a table whose stream was deleted: a new stream would lack the earlier rows.
-    pub(in crate::live) async fn check_streams(&self) -> Result<()> {
-        let streams =
-            BTreeMap::from_iter(retry(|| async { Ok(self.client.list_streams().await?) }).await?);
-        for (table, definition) in self.synced() {
-            let name = format!("{}{}", self.options.source.prefix, stream_name(&table, false));
-            if streams
-                .get(&name)
+    /// Returns a catalog with the streams of the synced tables.
+    pub(in crate::live) async fn check_streams(&self) -> Result<Catalog> {
+        let synced = self.synced();
+        let names = synced.keys().map(|table| Selector::Name(self.name_of(table)));
+        let catalog = look_up(self.client, names.collect()).await?;
+        for (table, definition) in synced {
+            let name = self.name_of(&table);
+            if catalog
+                .find(&name)
                 .is_none_or(|found| definition.stream.is_some_and(|id| id != found.0))
             {
                 let detail = format!(
@@ -40,10 +68,23 @@ impl Sink<'_> {
                 return refuse(Code::SourceMismatch, detail);
             }
         }
-        Ok(())
+        Ok(catalog)
+    }
+
+    pub(in crate::live) fn name_of(&self, table: &TableName) -> String {
+        format!("{}{}", self.options.source.prefix, stream_name(table, false))
+    }
+
+    /// A snapshot's row, with its key as the stream has it.
+    pub(in crate::live) fn as_stored(&self, table: &TableName, mut row: Image) -> Result<Image> {
+        self.outputs[table].store_key(&mut row)?;
+        Ok(row)
     }
 
     pub(in crate::live) async fn open_for_snapshot(&mut self, table: &Table) -> Result<StreamId> {
+        if self.options.creates_typed || are_supported(self.client).await {
+            self.create_unfinished(table).await?;
+        }
         let stream = self.open_output(&table.name).await?;
         let has_keyed_rows =
             self.options.format == Format::Rows && !table.definition.key.is_empty();
@@ -91,22 +132,21 @@ impl Sink<'_> {
         Ok(())
     }
 
-    pub(in crate::live) fn truncate_unknown_rows(&mut self, table: &TableName) {
+    pub(in crate::live) fn truncate_unknown_rows(&mut self, table: &TableName) -> Result<()> {
         tracing::warn!(
             "the stream of {table} is trimmed or has foreign records: writing a truncate"
         );
-        self.add(table, KeyedChange::Truncate);
+        self.add(table, KeyedChange::Truncate)
     }
 
     /// Flink rejects Debezium's truncate event, so each row is deleted. After an interruption, the stream
     /// shows which rows remain.
     pub(super) async fn delete_all(&mut self, table: &TableName) -> Result<()> {
         let Some(rows) = self.stored_rows(table).await? else {
-            self.truncate_unknown_rows(table);
-            return Ok(());
+            return self.truncate_unknown_rows(table);
         };
         rows.differences(async |change| {
-            self.add(table, change);
+            self.add(table, change)?;
             self.submit().await
         })
         .await
@@ -115,8 +155,38 @@ impl Sink<'_> {
     pub(super) async fn open_output(&mut self, table: &TableName) -> Result<StreamId> {
         let stream = self.pipeline.ingester.stream_of(&stream_name(table, false)).await?;
         let envelopes = Envelopes::new(&self.options.source.name, &self.settings.origin, table);
-        self.outputs.insert(table.clone(), (stream, envelopes));
+        let catalog = look_up(self.client, vec![Selector::Id(stream)]).await?;
+        let (name, typed) = (self.name_of(table), catalog.schema(stream).filter(|of| of.is_typed));
+        if typed.is_some_and(|of| of.source.as_ref() != Some(&self.options.source.name)) {
+            let detail =
+                format!("{name} is typed, but not by this source; delete it, or use --exclude");
+            return refuse(Code::SourceMismatch, detail);
+        }
+        self.has_typed_streams |= typed.is_some();
+        let connect = (self.options.embeds_schemas && self.options.format == Format::Debezium)
+            .then(|| ConnectSchemas::new(name.clone(), catalog.schema(stream).map(Arc::as_ref)));
+        let output =
+            Output { stream, envelopes, connect, key_schema: catalog.key_schema(stream).cloned() };
+        let is_first = self.outputs.insert(table.clone(), output).is_none();
+        if is_first && self.options.creates_typed && typed.is_none() {
+            tracing::warn!("{name} exists, so --typed does not apply to it");
+        }
         Ok(stream)
+    }
+
+    /// Creates a table's stream with its schema and its mark, unless it exists.
+    async fn create_unfinished(&mut self, table: &Table) -> Result<()> {
+        let (schema, writer) =
+            (schema_of(table, self.options), position_stream(&self.options.source.name));
+        let kind =
+            if schema.is_typed && !schema.key.is_empty() { Kind::Table } else { Kind::Plain };
+        let properties = Some(PropertyChange::first(schema, Some(&writer)));
+        let (client, new) =
+            (self.client, NewStream { name: self.name_of(&table.name), kind, properties });
+        match retry(|| async { Ok(client.handle().create_with_schema(new.clone()).await?) }).await {
+            Err(error) if client_code(&error) != Some(Code::StreamExists) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     async fn load_index(&mut self, table: &TableName) -> Result<Option<RowIndex>> {
