@@ -23,6 +23,11 @@
       <version>2.11.0</version>
     </dependency>
     <dependency>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-core</artifactId>
+      <version>2.18.2</version>
+    </dependency>
+    <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-streaming-java</artifactId>
       <version>${flink.version}</version>
@@ -77,6 +82,10 @@
           <!-- Every job sees lib/, and may bring other versions of these. -->
           <relocations>
             <relocation>
+              <pattern>com.fasterxml</pattern>
+              <shadedPattern>millrace.flink.shaded.com.fasterxml</shadedPattern>
+            </relocation>
+            <relocation>
               <pattern>com.google</pattern>
               <shadedPattern>millrace.flink.shaded.com.google</shadedPattern>
             </relocation>
@@ -106,7 +115,7 @@
               <artifact>*:*</artifact>
               <!-- Not Netty's native libraries, which do not load once relocated. It then uses the JDK's TLS. -->
               <includes>
-                <include>com/google/**</include>
+                <include>com/**</include>
                 <include>io/**</include>
                 <include>millrace/**</include>
                 <include>META-INF/services/**</include>

@@ -2,19 +2,23 @@ package millrace.flink;
 
 import static org.apache.flink.util.Preconditions.checkState;
 
+import java.time.Duration;
 import org.apache.flink.api.common.RuntimeExecutionMode;
+import org.apache.flink.api.common.functions.RuntimeContext;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.ExecutionOptions;
 import org.apache.flink.core.execution.CheckpointingMode;
+import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
 
 /** Refuses settings of Flink that would silently break the connector's guarantees. */
 final class CheckpointSettings {
     private CheckpointSettings() {}
 
-    static void requireAligned(Configuration job) {
-        if (CheckpointingOptions.isCheckpointingEnabled(job)) {
+    static void requireAligned(RuntimeContext task) {
+        var job = ((StreamingRuntimeContext) task).getJobConfiguration();
+        if (hasCheckpoints(job)) {
             String reason = "or operators would take a checkpoint in the middle of a version";
             require(job, CheckpointingOptions.ENABLE_UNALIGNED, false, reason);
             requireExactlyOnce(job, reason);
@@ -27,11 +31,16 @@ final class CheckpointSettings {
     }
 
     static void requireForSink(Configuration job) {
-        checkState(CheckpointingOptions.isCheckpointingEnabled(job),
+        checkState(hasCheckpoints(job),
                 "the Millrace sink needs streaming mode and execution.checkpointing.interval");
         requireExactlyOnce(job, "or the sink would repeat rows");
         require(job, CheckpointingOptions.ENABLE_CHECKPOINTS_AFTER_TASKS_FINISH, true,
                 "or the sink would lose its last rows");
+    }
+
+    private static boolean hasCheckpoints(Configuration job) {
+        return job.get(ExecutionOptions.RUNTIME_MODE) != RuntimeExecutionMode.BATCH
+                && job.get(CheckpointingOptions.CHECKPOINTING_INTERVAL, Duration.ZERO).toMillis() > 0;
     }
 
     private static void requireExactlyOnce(Configuration job, String reason) {

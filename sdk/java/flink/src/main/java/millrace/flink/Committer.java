@@ -1,113 +1,108 @@
 package millrace.flink;
 
-import static com.google.protobuf.ByteString.copyFromUtf8;
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static millrace.flink.MillraceOptions.PROGRESS_TABLE;
+import static millrace.flink.MillraceOptions.SINK_NAME;
 import static org.apache.flink.util.Preconditions.checkState;
 
-import com.google.protobuf.ByteString;
 import java.io.IOException;
-import java.util.ArrayDeque;
 import java.util.ArrayList;
-import java.util.Collections;
-import java.util.Deque;
 import java.util.List;
-import java.util.UUID;
+import java.util.NavigableMap;
+import java.util.TreeMap;
 import millrace.client.Client;
-import millrace.v1.Condition;
-import millrace.v1.TransactRequest;
-import millrace.v1.Write;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.memory.DataInputDeserializer;
 
-/**
- * Commits each of a sink's transactions once, in order.
- *
- * <p>Each has a unique id, which it writes to the sink's progress row on the condition that the row has its
- * predecessor's. So the row tells a restored job where to continue, at any later time. A task that outlives
- * its replacement needs no fencing: it commits only completed checkpoints, and those have the same ids in
- * both. An id that the state does not know comes from another job, or from a later checkpoint.
- */
+/** A sink's uncommitted chunks, which are its state. */
 final class Committer {
-    private static final byte FORMAT = 1;
+    private static final byte FORMAT = 2;
     private static final long RESTORED = Long.MIN_VALUE;
 
     private final Client client;
-    private final String table;
-    private final ByteString name;
-    private final Deque<Pending> pending = new ArrayDeque<>();
+    private final Configuration options;
+    private final List<Pending> pending = new ArrayList<>();
+    // By checkpoint, the lowest floor of its writers.
+    private final NavigableMap<Long, Long> floors = new TreeMap<>();
     // Empty before the first commit.
-    private ByteString committedId = ByteString.EMPTY;
-    private long pendingBytes;
+    private String committedId = "";
+    // Staged chunks may exist between these versions.
+    private long releasedThrough;
+    private long stagedThrough;
 
-    private record Pending(long checkpoint, ByteString id, byte[] request) {}
+    private record Pending(long checkpoint, Chunk chunk) {}
 
-    Committer(Client client, String table, String name) {
+    Committer(Client client, Configuration options) {
         this.client = client;
-        this.table = table;
-        this.name = copyFromUtf8(name);
+        this.options = options;
     }
 
-    /** Commits what is left of a {@link #snapshot}. A new job has an empty one. */
+    /** Takes a {@link #snapshot}. Its chunks wait for a whole checkpoint. A new job has an empty one. */
     void recover(Iterable<byte[]> snapshot) throws IOException {
         var items = snapshot.iterator();
-        if (items.hasNext()) {
-            byte format = items.next()[0];
-            checkState(format == FORMAT, "the sink's state has the unknown format %s", format);
-            committedId = ByteString.copyFrom(items.next());
-        }
+        byte format = items.hasNext() ? items.next()[0] : FORMAT;
+        checkState(format == 1 || format == FORMAT, "the sink's state has the unknown format %s", format);
+        committedId = items.hasNext() ? new String(items.next(), UTF_8) : "";
+        var chunks = new ArrayList<Chunk>();
         while (items.hasNext()) {
-            add(new Pending(RESTORED, ByteString.copyFrom(items.next()), items.next()));
+            // Format 1 has an id and a request.
+            chunks.add(format == FORMAT ? Chunk.read(new DataInputDeserializer(items.next()))
+                    : new Chunk(new String(items.next(), UTF_8), items.next(), Chunk.INLINE, List.of()));
         }
-        skipThrough(storedId());
-        commitUpTo(RESTORED);
+        add(RESTORED, new Prepared(chunks, Lookups.latestVersion(client)));
+        floors.clear();
+        dropCommitted();
     }
 
-    void add(long checkpoint, TransactRequest.Builder request) {
-        // Ids are compared but never parsed, so their text can change without a new format.
-        var id = copyFromUtf8("checkpoint " + checkpoint + " " + UUID.randomUUID());
-        add(new Pending(checkpoint, id, request.build().toByteArray()));
+    void add(long checkpoint, Prepared prepared) {
+        prepared.chunks().forEach(chunk -> pending.add(new Pending(checkpoint, chunk)));
+        floors.merge(checkpoint, prepared.floor(), Math::min);
+        floors.headMap(Math.max(0, checkpoint) - JobCuts.CHECKPOINTS_MAX).clear();
+        if (prepared.chunks().stream().anyMatch(chunk -> chunk.offset() != Chunk.INLINE)) {
+            stagedThrough = Math.max(stagedThrough, prepared.floor());
+        }
     }
 
-    /** The format, the last committed id, and then the id and request of each pending transaction. */
-    List<byte[]> snapshot() {
-        var items = new ArrayList<byte[]>();
-        items.add(new byte[] {FORMAT});
-        items.add(committedId.toByteArray());
-        pending.forEach(next -> Collections.addAll(items, next.id.toByteArray(), next.request));
+    /** The format, the last committed id, and then each pending chunk. */
+    List<byte[]> snapshot() throws IOException {
+        var items = new ArrayList<>(List.of(new byte[] {FORMAT}, committedId.getBytes(UTF_8)));
+        for (var next : pending) {
+            items.add(next.chunk.encode());
+        }
         return items;
     }
 
-    void commitUpTo(long checkpoint) throws IOException {
-        while (!pending.isEmpty() && pending.peek().checkpoint <= checkpoint) {
-            var next = pending.peek();
-            var row = Condition.newBuilder().setTable(table).setKey(name);
-            var request = TransactRequest.newBuilder().mergeFrom(next.request)
-                    .addConditions(committedId.isEmpty() ? row.setExists(false) : row.setEquals(committedId))
-                    .addWrites(Write.newBuilder().setTable(table).setKey(name).setValue(next.id));
-            skipThrough(client.transact(request.build()).getCommitted() ? next.id : storedId());
+    Backlog backlog(long checkpoint) {
+        var chunks = pending.stream().filter(next -> next.checkpoint <= checkpoint).map(Pending::chunk);
+        return new Backlog(options.get(PROGRESS_TABLE), options.get(SINK_NAME), committedId, chunks.toList());
+    }
+
+    /** Frees what has been committed through a completed checkpoint, by this task or by its group. */
+    void release(long checkpoint, boolean isLast) {
+        if (!pending.isEmpty()) {
+            dropCommitted();
+        }
+        var floor = floors.lowerEntry(Math.min(checkpoint + 1, pending.isEmpty() ? Long.MAX_VALUE
+                : pending.get(0).checkpoint));
+        long version = isLast && pending.isEmpty() ? stagedThrough : floor == null ? 0 : floor.getValue();
+        if (releasedThrough < Math.min(version, stagedThrough)) {
+            new Staging(client, options.get(PROGRESS_TABLE), options.get(SINK_NAME)).releaseThrough(version);
+            releasedThrough = version;
         }
     }
 
-    long pendingBytes() {
-        return pendingBytes;
+    long inlineBytes() {
+        return pending.stream().mapToLong(next -> next.chunk.request().length).sum();
     }
 
-    private void add(Pending next) {
-        pending.add(next);
-        pendingBytes += next.request.length;
+    int pendingCount() {
+        return pending.size();
     }
 
-    private ByteString storedId() {
-        return client.run(transaction -> transaction.get(table, name)).orElse(ByteString.EMPTY);
-    }
-
-    private void skipThrough(ByteString id) {
-        checkState(id.equals(committedId) || pending.stream().anyMatch(next -> next.id.equals(id)),
-                "sink.name (%s) has the progress \"%s\" in %s, but this job expects \"%s\": another job "
-                + "has used the name, the job's state is not its latest, or the row was changed. Restore "
-                + "the latest checkpoint, or choose a new name and accept repeated rows",
-                name.toStringUtf8(), id.toStringUtf8(), table, committedId.toStringUtf8());
-        while (!committedId.equals(id)) {
-            var done = pending.remove();
-            pendingBytes -= done.request.length;
-            committedId = done.id;
-        }
+    private void dropCommitted() {
+        var all = backlog(Long.MAX_VALUE);
+        String storedId = client.run(all::readStoredId);
+        pending.subList(0, all.countCommitted(storedId)).clear();
+        committedId = storedId;
     }
 }

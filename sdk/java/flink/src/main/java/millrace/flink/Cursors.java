@@ -20,7 +20,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Moves a consumer's cursors to each completed checkpoint, in the background. The first one creates them,
+ * Moves a consumer's cursors to each whole checkpoint, in the background. The first one creates them,
  * so a job that finds cursors and has no state is not their owner.
  */
 final class Cursors {
@@ -31,11 +31,14 @@ final class Cursors {
 
     private final Client client;
     private final String consumer;
-    private final NavigableMap<Long, Position> taken = new TreeMap<>();
-    private final AtomicReference<Position> completed = new AtomicReference<>();
+    private final NavigableMap<Long, Target> taken = new TreeMap<>();
+    private final AtomicReference<Target> completed = new AtomicReference<>();
     private final ExecutorService background = Executors.newSingleThreadExecutor();
     // Only the background thread uses this.
     private final Set<String> withCursor = new HashSet<>();
+
+    /** Unless it advances, it only creates the missing cursors. */
+    private record Target(Position position, boolean advances) {}
 
     Cursors(Client client, String consumer) {
         this.client = client;
@@ -67,17 +70,17 @@ final class Cursors {
         return trimmed;
     }
 
-    void checkpointTaken(long checkpoint, Position position) {
-        taken.put(checkpoint, position);
+    void checkpointTaken(long checkpoint, Position position, boolean advances) {
+        taken.put(checkpoint, new Target(position, advances));
         if (taken.size() > CHECKPOINTS_MAX) {
             taken.pollFirstEntry();
         }
     }
 
     void checkpointCompleted(long checkpoint) {
-        var position = taken.get(checkpoint);
+        var target = taken.get(checkpoint);
         taken.headMap(checkpoint, true).clear();
-        if (position != null && completed.getAndSet(position) == null) {
+        if (target != null && completed.getAndSet(target) == null) {
             background.execute(this::advanceOrWarn);
         }
     }
@@ -107,18 +110,31 @@ final class Cursors {
         return all.stream().anyMatch(cursor -> cursor.getConsumer().equals(consumer));
     }
 
-    private void advanceOrWarn() {
-        var position = completed.getAndSet(null);
-        try {
-            advance(position);
-        } catch (MillraceException error) {
-            // The next checkpoint tries again, and creates any cursor that was dropped.
-            withCursor.clear();
-            LOG.warn("cannot advance the cursors of {} to v{}", consumer, position.version(), error);
+    private void pinSnapshots(Position position) {
+        if (withCursor.addAll(Position.withoutRemoved(position.streams()))) {
+            try (var pull = client.pull(position.request())) {
+                pull.next();
+            }
         }
     }
 
-    private void advance(Position position) {
+    private void advanceOrWarn() {
+        var target = completed.getAndSet(null);
+        try {
+            advance(target);
+        } catch (MillraceException error) {
+            // The next checkpoint tries again, and creates any cursor that was dropped.
+            withCursor.clear();
+            LOG.warn("cannot advance the cursors of {} to v{}", consumer, target.position.version(), error);
+        }
+    }
+
+    private void advance(Target target) {
+        var position = target.position;
+        if (!position.request().getConsumer().isEmpty()) {
+            pinSnapshots(position);
+            return;
+        }
         var streams = Position.withoutRemoved(position.streams());
         var added = streams.stream().filter(withCursor::add).toList();
         for (var some : split(added)) {
@@ -128,7 +144,7 @@ final class Cursors {
                 pull.next();
             }
         }
-        if (!streams.isEmpty()) {
+        if (target.advances && !streams.isEmpty()) {
             client.advanceCursor(consumer, streams, position.version());
         }
     }

@@ -1,76 +1,90 @@
 package millrace.flink;
 
 import java.util.ArrayDeque;
-import java.util.Queue;
-import java.util.concurrent.CompletableFuture;
-import millrace.client.MillraceException;
-import millrace.client.Pull;
+import java.util.Deque;
+import millrace.flink.CheckedPull.Version;
 import millrace.v1.PullResponse;
 
-/** Runs a pull on its own thread, so that the task can take checkpoints while no version arrives. */
+/** Runs a pull on its own thread, so that the task never waits for the cluster. */
 final class Fetcher {
     private static final long QUEUE_BYTES_MAX = 4 << 20;
-    private static final int QUEUE_VERSIONS_MAX = 1024;
+    private static final int QUEUE_VERSIONS_MAX = 4096;
+    // In a longer queue, a response replaces a watermark before it.
+    private static final int WATERMARKS_MAX = 64;
 
     private final Thread thread;
-    private final Queue<PullResponse> queue = new ArrayDeque<>();
-    private CompletableFuture<Void> available = new CompletableFuture<>();
+    private final Deque<Version> queue = new ArrayDeque<>();
     private long queueBytes;
+    private PullResponse last;
+    private boolean isLastWatermark;
     private boolean hasEnded;
     private Throwable failure;
 
-    Fetcher(Pull pull) {
-        thread = new Thread(() -> run(pull), "millrace-pull");
+    Fetcher(CheckedPull pull, Runnable onChange) {
+        thread = new Thread(() -> run(pull, onChange), "millrace-pull");
         thread.setDaemon(true);
         thread.start();
     }
 
-    /** Completes when {@link #take} would not wait. */
-    synchronized CompletableFuture<Void> available() {
-        return available;
-    }
-
-    /** The next version, or null at the end. */
-    synchronized PullResponse take() throws InterruptedException {
-        while (queue.isEmpty() && !hasEnded) {
-            wait();
-        }
+    /** All versions through this one have been queued. */
+    synchronized long fetchedThrough() {
         if (failure != null) {
             throw new IllegalStateException("the pull failed: " + failure.getMessage(), failure);
         }
-        var version = queue.poll();
-        queueBytes -= version == null ? 0 : version.getSerializedSize();
-        if (queue.isEmpty() && !hasEnded) {
-            available = new CompletableFuture<>();
-        }
-        notifyAll();
-        return version;
+        return hasEnded ? Long.MAX_VALUE : last == null ? -1 : last.getVersion();
     }
 
-    synchronized boolean hasFailedWith(String code) {
-        return failure instanceof MillraceException error && error.code().equals(code);
+    /** The highest value if none is queued. */
+    synchronized long nextVersion() {
+        return queue.isEmpty() ? Long.MAX_VALUE : queue.peek().response().getVersion();
+    }
+
+    synchronized boolean hasRecords() {
+        return queue.stream().anyMatch(version -> version.response().getRecordsCount() > 0);
+    }
+
+    /** Returns null unless the next version is queued, and at most this one. */
+    synchronized Version takeThrough(long version) {
+        if (queue.isEmpty() || nextVersion() > version) {
+            return null;
+        }
+        queueBytes -= queue.peek().response().getSerializedSize();
+        notifyAll();
+        return queue.remove();
     }
 
     void close() {
         thread.interrupt();
     }
 
-    private void run(Pull pull) {
+    private void run(CheckedPull pull, Runnable onChange) {
         try (pull) {
             for (var version = pull.next(); version != null; version = pull.next()) {
                 add(version);
+                onChange.run();
+                waitForRoom();
             }
             end(null);
         } catch (Throwable error) {
             end(error);
         }
+        onChange.run();
     }
 
-    private synchronized void add(PullResponse version) throws InterruptedException {
+    private synchronized void add(Version version) {
+        if (isLastWatermark && queue.size() > WATERMARKS_MAX) {
+            queueBytes -= queue.removeLast().response().getSerializedSize();
+        }
+        var response = version.response();
+        isLastWatermark = last != null && response.getRecordsCount() == 0
+                && response.getPartial() == last.getPartial()
+                && response.getUnfinished() == last.getUnfinished();
+        last = response;
         queue.add(version);
-        queueBytes += version.getSerializedSize();
-        available.complete(null);
-        notifyAll();
+        queueBytes += response.getSerializedSize();
+    }
+
+    private synchronized void waitForRoom() throws InterruptedException {
         while (queueBytes >= QUEUE_BYTES_MAX || queue.size() >= QUEUE_VERSIONS_MAX) {
             wait();
         }
@@ -79,7 +93,5 @@ final class Fetcher {
     private synchronized void end(Throwable error) {
         failure = error;
         hasEnded = true;
-        available.complete(null);
-        notifyAll();
     }
 }

@@ -16,10 +16,11 @@ import org.apache.flink.api.common.state.ValueState;
 import org.apache.flink.api.common.state.ValueStateDescriptor;
 import org.apache.flink.types.RowKind;
 import org.apache.flink.util.Collector;
+import org.apache.flink.util.function.ThrowingConsumer;
 
 /**
- * Turns the records of docs/src/ingest.md into a changelog. It is keyed by stream and not by row, because
- * truncates and key changes involve several rows.
+ * Turns the records of docs/src/ingest.md into a changelog. It is keyed by stream, or by bucket in a typed
+ * table, because truncates and key changes involve several rows.
  */
 final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
     static final String ALL_STREAMS = "*";
@@ -35,6 +36,11 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
     private transient ValueState<byte[]> lastDeleted;
     // The format, and whether the stream is insert-only.
     private transient ValueState<byte[]> header;
+
+    /** An absent row is null. */
+    interface Listener {
+        void change(LogRecord before, LogRecord after) throws Exception;
+    }
 
     FoldRows(List<String> insertOnly, boolean acceptsPartial) {
         this.insertOnly = new HashSet<>(insertOnly);
@@ -52,13 +58,23 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
 
     @Override
     public void flatMap(LogRecord record, Collector<Change> out) throws Exception {
+        apply(record, (before, after) -> emit(before, after, out));
+    }
+
+    void apply(LogRecord record, Listener out) throws Exception {
         if (isInsertOnly(record)) {
             record.checkIsInsert();
-            emit(null, record.asRow(record.value()), out);
+            out.change(null, record.asRow(record.value()));
         } else if (record.op() == LogRecord.Op.APPEND) {
             append(record, out);
         } else {
             putOrDelete(record, out);
+        }
+    }
+
+    void forEachRow(String stream, ThrowingConsumer<LogRecord, Exception> action) throws Exception {
+        for (byte[] row : rows.values()) {
+            action.accept(StoredRow.decode(stream, row));
         }
     }
 
@@ -76,14 +92,14 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
         return now;
     }
 
-    private void putOrDelete(LogRecord record, Collector<Change> out) throws Exception {
+    private void putOrDelete(LogRecord record, Listener out) throws Exception {
         String key = "k" + new String(record.key(), ISO_8859_1);
         byte[] stored = rows.get(key);
         var before = StoredRow.decode(record.stream(), stored);
         if (record.op() == LogRecord.Op.DELETE) {
             rows.remove(key);
             lastDeleted.update(stored);
-            emit(before, null, out);
+            out.change(before, null);
             return;
         }
         var base = before;
@@ -92,26 +108,24 @@ final class FoldRows extends RichFlatMapFunction<LogRecord, Change> {
             boolean matches = moved != null && Arrays.equals(moved.key(), record.headers().get("old_key"));
             base = matches ? moved : null;
         }
-        emit(before, store(key, wholeRow(record, base)), out);
+        out.change(before, store(key, wholeRow(record, base)));
     }
 
-    private void append(LogRecord record, Collector<Change> out) throws Exception {
+    private void append(LogRecord record, Listener out) throws Exception {
         switch (record.action()) {
-            case "I" -> emit(null, addCopy(wholeRow(record, null)), out);
+            case "I" -> out.change(null, addCopy(wholeRow(record, null)));
             case "U" -> {
                 var before = removeCopy(record, record.headers().get("old"));
-                emit(before, addCopy(wholeRow(record, before)), out);
+                out.change(before, addCopy(wholeRow(record, before)));
             }
-            case "D" -> emit(removeCopy(record, record.value()), null, out);
+            case "D" -> out.change(removeCopy(record, record.value()), null);
             case "T" -> {
-                for (byte[] row : rows.values()) {
-                    emit(StoredRow.decode(record.stream(), row), null, out);
-                }
+                forEachRow(record.stream(), row -> out.change(row, null));
                 rows.clear();
                 copiesByDigest.clear();
                 lastDeleted.clear();
             }
-            default -> emit(null, store("o" + record.offset(), wholeRow(record, null)), out);
+            default -> out.change(null, store("o" + record.offset(), wholeRow(record, null)));
         }
     }
 

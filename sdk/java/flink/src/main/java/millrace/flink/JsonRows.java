@@ -32,7 +32,7 @@ final class JsonRows {
         return Base64.getEncoder().encodeToString(digest);
     }
 
-    private static JsonObject parse(LogRecord record, byte[] row) {
+    static JsonObject parse(LogRecord record, byte[] row) {
         try {
             var object = JSON.fromJson(new String(row, UTF_8), JsonObject.class);
             record.check(object != null, "its row is empty");

@@ -1,6 +1,7 @@
 package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.nio.file.StandardOpenOption.APPEND;
 
 import java.util.HashMap;
 import java.util.List;
@@ -35,6 +36,15 @@ public record LogRecord(
                 record.getStream(), record.getOffset(), version, op, record.getKey().toByteArray(),
                 record.getValue().toByteArray(), headers, timeMs,
                 record.hasEventTimeUs() ? record.getEventTimeUs() : null);
+    }
+
+    /** Follows a stream's records from before the job was planned. Users never get it. */
+    static LogRecord endOfHistory(String stream) {
+        return new LogRecord(stream, -1, 0, Op.APPEND, new byte[0], new byte[0], Map.of(), 0, null);
+    }
+
+    boolean isEndOfHistory() {
+        return offset < 0;
     }
 
     /** The action of a captured change without a key: I, U, D or T. Otherwise empty. */

@@ -41,6 +41,7 @@ public final class MillraceOptions {
     public static final ConfigOption<MemorySize> VERSION_BYTES_MAX = size("scan.version-bytes-max", 128);
 
     public static final ConfigOption<String> SINK_NAME = text("sink.name");
+    public static final ConfigOption<String> SINK_GROUP = text("sink.group");
     public static final ConfigOption<String> PROGRESS_TABLE =
             ConfigOptions.key("sink.progress-table").stringType().defaultValue("flink/sinks");
     public static final ConfigOption<MemorySize> BUFFER_BYTES_MAX = size("sink.buffer-bytes-max", 128);
@@ -53,7 +54,7 @@ public final class MillraceOptions {
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
             PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, ACCEPT_TRIMMED,
             ACCEPT_INCOMPLETE, IDLE_LAG, VERSION_BYTES_MAX,
-            SINK_NAME, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
+            SINK_NAME, SINK_GROUP, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
 
     /** Where a source without restored state starts. */
     public enum Start { OLDEST, NEWEST, CURSOR }

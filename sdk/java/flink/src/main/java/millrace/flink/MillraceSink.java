@@ -16,7 +16,7 @@ import org.apache.flink.streaming.api.datastream.DataStreamSink;
 import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
 import org.apache.flink.streaming.api.transformations.UnionTransformation;
 
-/** Writes exactly once. One task writes, so that a checkpoint's output can be one transaction. */
+/** Writes exactly once, in one task. Savepoints depend on the number and the chaining of these operators. */
 public final class MillraceSink {
     // Leaves room below the 48 MiB of a transaction for the overhead of its records.
     private static final MemorySize COMMIT_BYTES_LIMIT = MemorySize.ofMebiBytes(20);
@@ -25,17 +25,23 @@ public final class MillraceSink {
 
     /** Creates missing streams and tables. The job fails if mutations of one key come from two subtasks. */
     public static DataStreamSink<Void> write(DataStream<Mutation> mutations, Configuration options) {
+        String name = checkOptions(options);
+        var labelled = label(mutations, new AtomicInteger());
+        // The id ties the state to the name, and makes Flink refuse two sinks of one name.
+        return labelled.transform("Millrace " + name, Types.VOID, new SinkOperator(options).after(mutations))
+                .forceNonParallel().uid("millrace-sink-" + name)
+                .sinkTo(new DiscardingSink<>()).setParallelism(1);
+    }
+
+    /** Returns the sink's name. */
+    static String checkOptions(Configuration options) {
         MillraceOptions.checkConnection(options);
         String name = options.getOptional(SINK_NAME).orElse("");
         checkArgument(!name.isEmpty(), "a sink needs a sink.name that no other sink has");
         var commitBytes = options.get(COMMIT_BYTES_MAX);
         checkArgument(commitBytes.compareTo(COMMIT_BYTES_LIMIT) <= 0,
                 "sink.commit-bytes-max (%s) must be at most %s", commitBytes, COMMIT_BYTES_LIMIT);
-        var labelled = label(mutations, new AtomicInteger());
-        // The id ties the state to the name, and makes Flink refuse two sinks of one name.
-        return labelled.transform("Millrace " + name, Types.VOID, new SinkOperator(options.clone()))
-                .forceNonParallel().uid("millrace-sink-" + name)
-                .sinkTo(new DiscardingSink<>()).setParallelism(1);
+        return name;
     }
 
     /** Adds the number of the sending subtask. The inputs of a union may differ in parallelism. */

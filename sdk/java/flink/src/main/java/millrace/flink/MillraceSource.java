@@ -18,7 +18,7 @@ import org.apache.flink.streaming.api.datastream.SingleOutputStreamOperator;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
 
-/** Reads many streams with one pull in one task, so that a checkpoint has all of them at one version. */
+/** Reads streams in one task. Savepoints depend on the number and the chaining of these operators. */
 public final class MillraceSource {
     private MillraceSource() {}
 
@@ -39,19 +39,23 @@ public final class MillraceSource {
 
     static DataStream<LogRecord> pull(
             StreamExecutionEnvironment flink, Configuration options, boolean needsOrder) {
-        MillraceOptions.checkConnection(options);
-        checkArgument(!options.get(STREAMS).isEmpty() || options.contains(PREFIX),
-                "a source needs streams or scan.prefix");
-        checkArgument(options.get(START) != MillraceOptions.Start.CURSOR || options.contains(CONSUMER),
-                "scan.start (cursor) needs scan.consumer");
-        var source = new PullSource(options.clone());
+        checkOptions(options);
+        var source = new PullSource(new Scan(options));
         var records = flink.fromSource(source, WatermarkStrategy.noWatermarks(), "Millrace");
         return identify(records.forceNonParallel(), "source", options)
                 .map(new CheckSettings(needsOrder)).name("Check settings").forceNonParallel();
     }
 
+    static void checkOptions(Configuration options) {
+        MillraceOptions.checkConnection(options);
+        checkArgument(!options.get(STREAMS).isEmpty() || options.contains(PREFIX),
+                "a source needs streams or scan.prefix");
+        checkArgument(options.get(START) != MillraceOptions.Start.CURSOR || options.contains(CONSUMER),
+                "scan.start (cursor) needs scan.consumer");
+    }
+
     /** Flink refuses equal ids, and thus a plan that scans one consumer's table at two versions. */
-    private static <T> DataStream<T> identify(
+    static <T> DataStream<T> identify(
             SingleOutputStreamOperator<T> operator, String role, Configuration options) {
         options.getOptional(CONSUMER).ifPresent(name -> operator.uid("millrace-" + role + "-" + name));
         return operator;
@@ -70,7 +74,7 @@ public final class MillraceSource {
         @Override
         public void open(OpenContext context) {
             var job = ((StreamingRuntimeContext) getRuntimeContext()).getJobConfiguration();
-            CheckpointSettings.requireAligned(job);
+            CheckpointSettings.requireAligned(getRuntimeContext());
             if (needsOrder) {
                 CheckpointSettings.requireStreaming(job);
             }

@@ -14,7 +14,7 @@ import org.apache.flink.core.io.SimpleVersionedSerializer;
 import org.apache.flink.core.memory.DataInputDeserializer;
 import org.apache.flink.core.memory.DataOutputSerializer;
 
-/** The source's state: its request with the resume token, the token's version, and its streams' ids. */
+/** A split's state: its request with the resume token, the token's version, and its streams' ids. */
 record Position(PullRequest request, long version, long watermarkMs, Map<String, Long> streams)
         implements SourceSplit {
     /** A removed stream keeps its name, so that the rows of a new stream cannot mix with its rows. */
@@ -30,7 +30,7 @@ record Position(PullRequest request, long version, long watermarkMs, Map<String,
 
     @Override
     public String splitId() {
-        return "pull";
+        return "pull " + request.getStreamsList().stream().findFirst().orElse("");
     }
 
     static final class Serializer implements SimpleVersionedSerializer<Position> {

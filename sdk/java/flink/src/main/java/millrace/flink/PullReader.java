@@ -1,149 +1,138 @@
 package millrace.flink;
 
-import static millrace.flink.MillraceOptions.ACCEPT_INCOMPLETE;
-import static millrace.flink.MillraceOptions.ACCEPT_TRIMMED;
-import static millrace.flink.MillraceOptions.BOUNDED;
-import static millrace.flink.MillraceOptions.CONSUMER;
-import static millrace.flink.MillraceOptions.IDLE_LAG;
-import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
-import static millrace.flink.MillraceOptions.PREFIX;
-import static millrace.flink.MillraceOptions.REMOVED;
-import static millrace.flink.MillraceOptions.START;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkState;
 
-import java.util.HashMap;
+import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
-import java.util.Map;
-import java.util.Objects;
-import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 import millrace.client.Client;
-import millrace.v1.PullRequest;
-import millrace.v1.PullResponse;
-import millrace.v1.Stream;
-import org.apache.flink.api.common.eventtime.Watermark;
+import millrace.flink.Events.Cut;
+import millrace.flink.Events.Finished;
+import millrace.flink.Events.Horizon;
 import org.apache.flink.api.connector.source.ReaderOutput;
+import org.apache.flink.api.connector.source.SourceEvent;
 import org.apache.flink.api.connector.source.SourceReader;
-import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.io.InputStatus;
+import org.apache.flink.metrics.groups.SourceReaderMetricGroup;
 
-/** Emits whole versions. Flink takes checkpoints only between two calls of {@link #pollNext}. */
+/**
+ * Emits the versions of its splits in order, up to the job's {@link JobCuts horizon}. Flink takes checkpoints
+ * only between two calls, so none has a part of a version.
+ */
 final class PullReader implements SourceReader<LogRecord, Position> {
-    private final Configuration options;
+    private final Scan scan;
     private final Client client;
-    private final Cursors cursors;
-    private final PullRequest.Builder request;
-    private final Map<String, Long> streams = new HashMap<>();
-    private Fetcher fetcher;
-    private boolean hasResponse;
-    private boolean isTokenRefused;
-    private long version;
-    private long watermarkMs = -1;
+    private final Consumer<SourceEvent> enumerator;
+    private final Starts starts;
+    private final Emitter emitter;
+    private volatile CompletableFuture<Void> available = CompletableFuture.completedFuture(null);
+    // The splits open once the enumerator has sent these two.
+    private Collection<String> streams;
+    private Horizon horizon;
+    private List<Split> splits;
+    private ReaderOutput<LogRecord> output;
+    private long reported = -1;
+    private long proposedEnd;
+    private boolean isFinished;
 
-    PullReader(Configuration options) {
-        this.options = options;
-        client = MillraceOptions.connect(options);
-        cursors = options.contains(CONSUMER) ? new Cursors(client, options.get(CONSUMER)) : null;
-        request = PullRequest.newBuilder()
-                .addAllStreams(new TreeSet<>(options.get(STREAMS)))
-                .setNewest(options.get(START) == MillraceOptions.Start.NEWEST)
-                .setFollow(!options.get(BOUNDED));
-        options.getOptional(PREFIX).ifPresent(request::setPrefix);
-        if (options.get(START) == MillraceOptions.Start.CURSOR) {
-            request.setConsumer(options.get(CONSUMER));
-        }
+    PullReader(Scan scan, boolean isParallel, Consumer<SourceEvent> enumerator,
+            SourceReaderMetricGroup metrics) {
+        this.scan = scan;
+        this.enumerator = enumerator;
+        client = MillraceOptions.connect(scan.options());
+        starts = new Starts(scan);
+        emitter = new Emitter(scan, metrics);
+        streams = isParallel ? null : scan.options().get(STREAMS);
     }
 
     /** Flink passes the restored state here, before {@link #start}. */
     @Override
-    public void addSplits(List<Position> splits) {
-        checkState(fetcher == null && splits.size() == 1, "unexpected splits: %s", splits);
-        var restored = splits.get(0);
-        var kept = new TreeSet<>(restored.request().getStreamsList());
-        kept.removeIf(name -> options.get(REMOVED).contains(name) && !options.get(STREAMS).contains(name));
-        String before = selection(restored.request().toBuilder().clearStreams().addAllStreams(kept).build());
-        String now = selection(request.build());
-        // An added stream would lack its earlier rows, and a removed one would keep them.
-        checkState(before.equals(now), "the restored source read %s, and cannot change to %s", before, now);
-        request.setResumeToken(restored.request().getResumeToken());
-        version = restored.version();
-        watermarkMs = restored.watermarkMs();
-        streams.putAll(restored.streams());
+    public void addSplits(List<Position> restored) {
+        checkState(splits == null, "unexpected splits: %s", restored);
+        restored.forEach(starts::restore);
+        restored.forEach(emitter::restore);
     }
 
     @Override
     public void start() {
-        if (!hasPosition() && !request.getConsumer().isEmpty() && !options.get(ACCEPT_TRIMMED)) {
-            // The pull creates the missing cursors, so a restarted job would pass a later check.
-            checkNotTrimmed(cursors.trimmedWithoutCursor(request.build()));
+        if (streams == null) {
+            enumerator.accept(new Events.Streams(starts.restoredStreams(), starts.isRestored));
+        } else if (scan.sharesEnd()) {
+            proposedEnd = Lookups.latestVersion(client);
+            handleSourceEvents(Horizon.NONE);
+        } else if (scan.isBounded()) {
+            handleSourceEvents(Horizon.UNLIMITED);
         }
-        var first = request.clone();
-        if (!hasPosition() && !options.get(REMOVED).isEmpty()) {
-            // A job that starts at its cursors has no state that names the deleted streams.
-            first.setSkipDeletedThrough(Long.MAX_VALUE);
-        }
-        fetcher = new Fetcher(client.pull(first.build()));
     }
 
     @Override
-    public InputStatus pollNext(ReaderOutput<LogRecord> output) throws InterruptedException {
-        if (!fetcher.available().isDone()) {
+    public void handleSourceEvents(SourceEvent event) {
+        if (event instanceof Events.Streams assigned) {
+            streams = assigned.names();
+            starts.isRestored = assigned.isRestored();
+        } else if (event instanceof Horizon next) {
+            horizon = next;
+            // These versions are in memory. Flink would take the checkpoint before its next poll.
+            for (boolean hasMore = next.isDue() && output != null && haveBegun(); hasMore;) {
+                hasMore = emitNext(Math.min(fetchedThrough(), horizon.version()));
+            }
+        }
+        if (splits == null && streams != null && horizon != null) {
+            var all = starts.all(streams, !horizon.equals(Horizon.UNLIMITED));
+            splits = all.stream().map(start -> new Split(scan, client, start, this::wake)).toList();
+        }
+        wake();
+    }
+
+    @Override
+    public InputStatus pollNext(ReaderOutput<LogRecord> next) {
+        output = next;
+        if (available.isDone()) {
+            available = new CompletableFuture<>();
+        }
+        long fetched = splits == null ? -1 : fetchedThrough();
+        if (fetched < 0 || !haveBegun()) {
             return InputStatus.NOTHING_AVAILABLE;
         }
-        if (hasPosition() && !hasResponse && !isTokenRefused && fetcher.hasFailedWith("unknown_stream")) {
-            // The node has accepted the token's cluster. This pull emits nothing unless removeMissing agrees.
-            isTokenRefused = true;
-            var withoutToken = request.clone().clearResumeToken().clearNewest().setAfter(version)
-                    .setSkipDeletedThrough(Long.MAX_VALUE);
-            fetcher = new Fetcher(client.pull(withoutToken.build()));
-            return InputStatus.NOTHING_AVAILABLE;
+        report(fetched);
+        emitter.open(streams, output);
+        if (splits.isEmpty()) {
+            output.markIdle();
+        } else if (emitNext(Math.min(fetched, horizon.version()))) {
+            wake();
+            return InputStatus.MORE_AVAILABLE;
+        } else if (fetched >= horizon.version() && !horizon.equals(Horizon.NONE)) {
+            emitter.advance(horizon.timeMs(), output);
+            return scan.isBounded() ? finish() : InputStatus.NOTHING_AVAILABLE;
         }
-        var response = fetcher.take();
-        if (response == null) {
-            return InputStatus.END_OF_INPUT;
-        }
-        if (!hasPosition()) {
-            checkNewJob(response.getAddedList());
-            checkNotTrimmed(response.getTrimmedStreamsList());
-        }
-        if (!hasResponse) {
-            removeMissing(response.getAddedList());
-            hasResponse = true;
-        }
-        emit(response, output);
-        // The tables never had the rows of a partial version, so checkpoints must wait.
-        while (response.getPartial()) {
-            response = Objects.requireNonNull(fetcher.take(), "the pull ended inside a snapshot");
-            emit(response, output);
-        }
-        request.setResumeToken(response.getResumeToken());
-        version = response.getVersion();
-        advanceWatermark(response, output);
-        return InputStatus.MORE_AVAILABLE;
+        return InputStatus.NOTHING_AVAILABLE;
     }
 
     @Override
     public CompletableFuture<Void> isAvailable() {
-        return fetcher.available();
+        return available;
     }
 
     @Override
     public List<Position> snapshotState(long checkpoint) {
-        if (!hasPosition()) {
-            return List.of();
+        var cut = cut(checkpoint);
+        enumerator.accept(cut);
+        if (splits == null) {
+            return starts.restored();
         }
-        var position = new Position(request.build(), version, watermarkMs, Map.copyOf(streams));
-        if (cursors != null) {
-            cursors.checkpointTaken(checkpoint, position);
-        }
-        return List.of(position);
+        var positions = new ArrayList<>(starts.removed());
+        splits.forEach(of -> positions.add(of.snapshot(checkpoint, emitter.watermarkMs(), cut.isWhole())));
+        positions.removeIf(position -> position.request().getResumeToken().isEmpty());
+        return positions;
     }
 
     @Override
     public void notifyCheckpointComplete(long checkpoint) {
-        if (cursors != null) {
-            cursors.checkpointCompleted(checkpoint);
+        if (splits != null) {
+            splits.forEach(split -> split.checkpointCompleted(checkpoint));
         }
     }
 
@@ -152,100 +141,73 @@ final class PullReader implements SourceReader<LogRecord, Position> {
 
     @Override
     public void close() {
-        if (fetcher != null) {
-            fetcher.close();
-        }
-        if (cursors != null) {
-            cursors.close();
+        if (splits != null) {
+            splits.forEach(Split::close);
         }
         client.close();
     }
 
-    private void checkNewJob(List<Stream> found) {
-        if (cursors != null && request.getConsumer().isEmpty()) {
-            cursors.checkUnused(found);
+    /** Returns false if there is no version through this one. */
+    private boolean emitNext(long through) {
+        long version = Long.MAX_VALUE;
+        for (var split : splits) {
+            version = Math.min(version, split.fetcher.nextVersion());
+            split.endHistory().forEach(stream -> output.collect(LogRecord.endOfHistory(stream), 0));
         }
-        if (options.get(NEEDS_HISTORY)) {
-            String advice = "so the format would retract rows that this job has not read. Declare a PRIMARY "
-                    + "KEY, and set table.exec.source.cdc-events-duplicate and scan.accept-partial-rows";
-            checkState(options.get(START) == MillraceOptions.Start.OLDEST,
-                    "scan.start (%s) skips records, %s", options.get(START), advice);
-            for (var stream : found) {
-                checkState(client.describeStream(stream.getName()).getFirstOffset() == 0,
-                        "%s is compacted or trimmed, %s", stream.getName(), advice);
+        if (version > through || version == Long.MAX_VALUE) {
+            return false;
+        }
+        for (var split : splits) {
+            split.take(version).ifPresent(response -> emitter.emit(response, output));
+        }
+        // A snapshot has only the last row of each key.
+        if (splits.stream().noneMatch(Split::isInSnapshot)) {
+            emitter.advance(0, output);
+            if (splits.stream().noneMatch(split -> split.fetcher.hasRecords())) {
+                emitter.noteIdle(output);
             }
         }
+        return true;
     }
 
-    private void checkNotTrimmed(List<String> trimmed) {
-        checkState(trimmed.isEmpty() || options.get(ACCEPT_TRIMMED),
-                "the streams %s are trimmed, so this job would lack their oldest records. To read the rest, "
-                + "set scan.accept-trimmed-streams", trimmed);
-    }
-
-    private void checkTopics(List<String> incomplete) {
-        for (String topic : incomplete) {
-            checkState(options.get(ACCEPT_INCOMPLETE),
-                    "%s is only partition 0 of its topic. Start a job without state that has the other "
-                    + "partitions (%s/1 and so on) in streams or under scan.prefix, or set "
-                    + "scan.accept-incomplete-topics", topic, topic);
+    /** Only a reader that holds the horizon back needs to. */
+    private void report(long fetched) {
+        long version = scan.isBounded() ? proposedEnd : fetched;
+        if (version > reported && reported <= horizon.version() && !horizon.equals(Horizon.UNLIMITED)) {
+            reported = version;
+            enumerator.accept(emitter.report(splits.isEmpty() ? -1 : splits.get(0).log(), version));
         }
     }
 
-    /** A deleted stream may have had unread records, so only the user can let the job continue. */
-    private void removeMissing(List<Stream> found) {
-        var missing = Position.withoutRemoved(streams);
-        found.forEach(stream -> missing.remove(stream.getName()));
-        checkState(options.get(REMOVED).containsAll(missing),
-                "the streams %s were deleted, with any records after v%s. To continue without them, restore "
-                + "the job with their names in scan.removed-streams", missing, version);
-        // The state keeps each name, so an option that stays set does not excuse later deletions.
-        boolean hasConsent = !missing.isEmpty() || !streams.keySet().containsAll(options.get(REMOVED));
-        addStreams(found);
-        checkState(hasConsent || !isTokenRefused,
-                "a stream under scan.prefix was created and deleted after v%s. To continue without its "
-                + "records, restore the job with a name added to scan.removed-streams", version);
-        missing.forEach(name -> streams.put(name, Position.REMOVED_ID));
-        options.get(REMOVED).forEach(name -> streams.putIfAbsent(name, Position.REMOVED_UNREAD_ID));
+    private InputStatus finish() {
+        checkState(splits.stream().allMatch(Split::isWhole),
+                "the scan would end inside a transaction or snapshot of %s: run the job again", streams);
+        isFinished = true;
+        enumerator.accept(new Finished());
+        return InputStatus.END_OF_INPUT;
     }
 
-    private void addStreams(List<Stream> added) {
-        for (var stream : added) {
-            Long id = streams.put(stream.getName(), stream.getId());
-            checkState(id == null || id == Position.REMOVED_UNREAD_ID || id == stream.getId(),
-                    "%s was deleted and created again: start the job without its state", stream.getName());
+    private Cut cut(long checkpoint) {
+        if (splits == null || !splits.stream().allMatch(Split::isWhole) || scan.sharesEnd() && !isFinished) {
+            return Cut.torn(checkpoint);
+        } else if (splits.isEmpty() || scan.isBounded()) {
+            return Cut.any(checkpoint);
         }
+        long from = splits.stream().mapToLong(Split::version).max().orElseThrow();
+        long through = splits.stream().mapToLong(Split::unchangedThrough).min().orElseThrow();
+        return new Cut(checkpoint, splits.get(0).log(), from, through);
     }
 
-    private void emit(PullResponse response, ReaderOutput<LogRecord> output) {
-        checkTopics(response.getIncompleteTopicsList());
-        addStreams(response.getAddedList());
-        long timeMs = Math.max(response.getCommitTimeUs() / 1000, watermarkMs + 1);
-        for (var record : response.getRecordsList()) {
-            output.collect(LogRecord.of(record, response.getVersion(), timeMs), timeMs);
-        }
+    private boolean haveBegun() {
+        return splits != null && splits.stream().allMatch(Split::hasBegun);
     }
 
-    private void advanceWatermark(PullResponse response, ReaderOutput<LogRecord> output) {
-        // The next version may commit in the same millisecond.
-        long nextMs = response.getCommitTimeUs() / 1000 - 1;
-        boolean isIdle = response.getRecordsCount() == 0 && response.getAddedCount() == 0;
-        if (isIdle && options.contains(IDLE_LAG) && !fetcher.available().isDone()) {
-            nextMs = Math.max(nextMs, System.currentTimeMillis() - options.get(IDLE_LAG).toMillis());
-        }
-        if (nextMs > watermarkMs) {
-            watermarkMs = nextMs;
-            output.emitWatermark(new Watermark(nextMs));
-        } else if (isIdle && !options.contains(IDLE_LAG)) {
-            output.markIdle();
-        }
+    private long fetchedThrough() {
+        return splits.stream().mapToLong(split -> split.fetcher.fetchedThrough()).min()
+                .orElse(Long.MAX_VALUE);
     }
 
-    private boolean hasPosition() {
-        return !request.getResumeToken().isEmpty();
-    }
-
-    private static String selection(PullRequest request) {
-        return request.getStreamsList() + (request.hasPrefix() ? " and " + request.getPrefix() + "*" : "");
+    private void wake() {
+        available.complete(null);
     }
 }

@@ -1,40 +1,41 @@
 package millrace.flink;
 
-import static millrace.flink.MillraceOptions.BOUNDED;
 import static org.apache.flink.util.Preconditions.checkState;
 
-import java.util.List;
+import java.nio.ByteBuffer;
+import millrace.flink.Events.Horizon;
 import org.apache.flink.api.connector.source.Boundedness;
 import org.apache.flink.api.connector.source.Source;
 import org.apache.flink.api.connector.source.SourceReader;
 import org.apache.flink.api.connector.source.SourceReaderContext;
 import org.apache.flink.api.connector.source.SplitEnumerator;
 import org.apache.flink.api.connector.source.SplitEnumeratorContext;
-import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.io.SimpleVersionedSerializer;
 
-/** The source as Flink sees it. Its only reader creates its own split, so the enumerator has no work. */
-record PullSource(Configuration options) implements Source<LogRecord, Position, Void> {
+/** The source as Flink sees it. */
+record PullSource(Scan scan) implements Source<LogRecord, Position, Long> {
     @Override
     public Boundedness getBoundedness() {
-        return options.get(BOUNDED) ? Boundedness.BOUNDED : Boundedness.CONTINUOUS_UNBOUNDED;
+        return scan.isBounded() ? Boundedness.BOUNDED : Boundedness.CONTINUOUS_UNBOUNDED;
     }
 
     @Override
     public SourceReader<LogRecord, Position> createReader(SourceReaderContext context) {
-        checkState(context.currentParallelism() == 1, "the Millrace source must have a parallelism of 1");
-        return new PullReader(options);
+        boolean isParallel = context.currentParallelism() > 1;
+        checkState(!isParallel || scan.plan() != null && !scan.isBounded(),
+                "this Millrace source must have a parallelism of 1");
+        return new PullReader(scan, isParallel, context::sendSourceEventToCoordinator, context.metricGroup());
     }
 
     @Override
-    public SplitEnumerator<Position, Void> createEnumerator(SplitEnumeratorContext<Position> context) {
-        return new NoEnumerator();
+    public SplitEnumerator<Position, Long> createEnumerator(SplitEnumeratorContext<Position> context) {
+        return new PullEnumerator(context, scan, Horizon.NONE.version());
     }
 
     @Override
-    public SplitEnumerator<Position, Void> restoreEnumerator(
-            SplitEnumeratorContext<Position> context, Void state) {
-        return new NoEnumerator();
+    public SplitEnumerator<Position, Long> restoreEnumerator(
+            SplitEnumeratorContext<Position> context, Long end) {
+        return new PullEnumerator(context, scan, end);
     }
 
     @Override
@@ -43,46 +44,25 @@ record PullSource(Configuration options) implements Source<LogRecord, Position, 
     }
 
     @Override
-    public SimpleVersionedSerializer<Void> getEnumeratorCheckpointSerializer() {
-        return new NoState();
+    public SimpleVersionedSerializer<Long> getEnumeratorCheckpointSerializer() {
+        return new EndSerializer();
     }
 
-    private static final class NoEnumerator implements SplitEnumerator<Position, Void> {
-        @Override
-        public void start() {}
-
-        @Override
-        public void handleSplitRequest(int subtask, String host) {}
-
-        @Override
-        public void addSplitsBack(List<Position> splits, int subtask) {}
-
-        @Override
-        public void addReader(int subtask) {}
-
-        @Override
-        public Void snapshotState(long checkpoint) {
-            return null;
-        }
-
-        @Override
-        public void close() {}
-    }
-
-    private static final class NoState implements SimpleVersionedSerializer<Void> {
+    private static final class EndSerializer implements SimpleVersionedSerializer<Long> {
         @Override
         public int getVersion() {
-            return 1;
+            return 2;
         }
 
         @Override
-        public byte[] serialize(Void state) {
-            return new byte[0];
+        public byte[] serialize(Long end) {
+            return ByteBuffer.allocate(Long.BYTES).putLong(end).array();
         }
 
         @Override
-        public Void deserialize(int format, byte[] bytes) {
-            return null;
+        public Long deserialize(int format, byte[] bytes) {
+            checkState(format <= getVersion(), "the source's state has the unknown format %s", format);
+            return format == 1 ? Horizon.NONE.version() : ByteBuffer.wrap(bytes).getLong();
         }
     }
 }

@@ -14,7 +14,7 @@ import millrace.v1.Write;
 /** The sink's input since the last checkpoint: all events, and the last write of each key. */
 final class SinkBuffer {
     // With the progress row, 100,000. A larger transaction conflicts with every reader of its tables.
-    private static final int COMMIT_ITEMS_MAX = 99_999;
+    static final int COMMIT_ITEMS_MAX = 99_999;
     private static final int KEY_BYTES_MAX = 10_231;
     // An estimate of the heap that an item takes beyond its encoding.
     private static final int ITEM_OVERHEAD_BYTES = 200;

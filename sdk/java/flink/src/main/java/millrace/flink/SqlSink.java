@@ -16,7 +16,7 @@ import org.apache.flink.table.connector.format.EncodingFormat;
 import org.apache.flink.table.connector.sink.DataStreamSinkProvider;
 import org.apache.flink.table.connector.sink.DynamicTableSink;
 import org.apache.flink.table.data.RowData;
-import org.apache.flink.table.data.utils.ProjectedRowData;
+import org.apache.flink.table.factories.FactoryUtil;
 import org.apache.flink.table.types.DataType;
 
 /** A sink table: upserts into a table, or appends to a stream if it has no key and no key format. */
@@ -34,7 +34,11 @@ record SqlSink(
         var values = format.createRuntimeEncoder(context, type);
         var keyType = Projection.of(key).project(type);
         var keys = keyFormat == null ? null : keyFormat.createRuntimeEncoder(context, keyType);
-        var encode = new Encode(options.get(STREAMS).get(0), values, keys, key);
+        var encoder = new MutationEncoder(options.get(STREAMS).get(0), values, keys, key);
+        if (options.contains(FactoryUtil.SINK_PARALLELISM)) {
+            return new ParallelSink(options, encoder, null).provider();
+        }
+        var encode = new Encode(encoder);
         return new DataStreamSinkProvider() {
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
@@ -59,38 +63,21 @@ record SqlSink(
     private static final class Encode extends RichMapFunction<RowData, Mutation> {
         private static final long serialVersionUID = 1;
 
-        private final String stream;
-        private final SerializationSchema<RowData> values;
-        private final SerializationSchema<RowData> keys;
-        private final int[] key;
+        private final MutationEncoder encoder;
 
-        Encode(String stream, SerializationSchema<RowData> values, SerializationSchema<RowData> keys,
-                int[] key) {
-            this.stream = stream;
-            this.values = values;
-            this.keys = keys;
-            this.key = key;
+        Encode(MutationEncoder encoder) {
+            this.encoder = encoder;
         }
 
         @Override
         public void open(OpenContext context) throws Exception {
-            var setup = RuntimeContextInitializationContextAdapters.serializationAdapter(getRuntimeContext());
-            values.open(setup);
-            if (keys != null) {
-                keys.open(setup);
-            }
+            encoder.open(
+                    RuntimeContextInitializationContextAdapters.serializationAdapter(getRuntimeContext()));
         }
 
         @Override
         public Mutation map(RowData row) {
-            if (keys == null) {
-                return Mutation.append(stream, values.serialize(row));
-            }
-            byte[] encoded = keys.serialize(ProjectedRowData.from(key).replaceRow(row));
-            return switch (row.getRowKind()) {
-                case INSERT, UPDATE_AFTER -> Mutation.put(stream, encoded, values.serialize(row));
-                case UPDATE_BEFORE, DELETE -> Mutation.delete(stream, encoded);
-            };
+            return encoder.encode(row);
         }
     }
 }

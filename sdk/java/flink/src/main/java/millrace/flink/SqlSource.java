@@ -5,17 +5,15 @@ import static millrace.flink.MillraceOptions.ACCEPT_TRIMMED;
 import static millrace.flink.MillraceOptions.BOUNDED;
 import static millrace.flink.MillraceOptions.INSERT_ONLY;
 import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
+import static millrace.flink.MillraceOptions.PREFIX;
+import static millrace.flink.MillraceOptions.STREAMS;
 
 import java.io.IOException;
-import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
 import org.apache.flink.api.common.functions.OpenContext;
 import org.apache.flink.api.common.functions.RichFlatMapFunction;
-import org.apache.flink.api.common.functions.util.ListCollector;
 import org.apache.flink.api.common.serialization.DeserializationSchema;
 import org.apache.flink.api.common.serialization.RuntimeContextInitializationContextAdapters;
 import org.apache.flink.api.common.typeinfo.TypeInformation;
@@ -34,20 +32,23 @@ import org.apache.flink.table.data.GenericRowData;
 import org.apache.flink.table.data.RowData;
 import org.apache.flink.table.data.utils.JoinedRowData;
 import org.apache.flink.table.types.DataType;
+import org.apache.flink.table.types.logical.RowType;
 import org.apache.flink.types.RowKind;
 import org.apache.flink.util.Collector;
 
-/** A source table. It accepts no projections or filters, so that the planner shares one scan among views. */
+/** A source table with a format. It accepts no projections, so that views share one scan. */
 final class SqlSource implements ScanTableSource, SupportsReadingMetadata, SupportsSourceWatermark {
     private final Configuration options;
     private final DecodingFormat<DeserializationSchema<RowData>> format;
     private final DataType physicalType;
     private final int[] key;
     private DataType producedType;
+    private boolean hasRowWatermark;
     private MetadataColumn[] metadata = {};
 
     SqlSource(Configuration options, DecodingFormat<DeserializationSchema<RowData>> format, DataType type,
-            int[] key) {
+            int[] key, boolean hasWatermark) {
+        hasRowWatermark = hasWatermark;
         this.options = options;
         this.format = format;
         this.key = key;
@@ -67,14 +68,20 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
         var keyFields = Arrays.stream(key)
                 .mapToObj(i -> RowData.createFieldGetter(types.get(i).copy(true), i))
                 .toArray(RowData.FieldGetter[]::new);
-        var decode = new Decode(format.createRuntimeDecoder(context, physicalType), metadata, keyFields);
+        var json = new JsonWithSchema(options, (RowType) physicalType.getLogicalType());
+        var decode =
+                new Decode(format.createRuntimeDecoder(context, physicalType), json, metadata, keyFields);
         TypeInformation<RowData> type = context.createTypeInformation(producedType);
         return new DataStreamScanProvider() {
             @Override
             public DataStream<RowData> produceDataStream(
                     ProviderContext provider, StreamExecutionEnvironment flink) {
                 var rows = formatHasChanges() ? envelopes(flink) : MillraceSource.changelog(flink, options);
-                return rows.flatMap(decode, type);
+                // With a prefix, any subtask may have a stream.
+                return hasRowWatermark && !options.contains(PREFIX)
+                        ? rows.transform("Flat Map", type,
+                                new IdleWithoutStreams(decode, options.get(STREAMS)))
+                        : rows.flatMap(decode, type);
             }
 
             @Override
@@ -86,17 +93,14 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     @Override
     public Map<String, DataType> listReadableMetadata() {
-        var types = new LinkedHashMap<String, DataType>();
-        for (var column : MetadataColumn.values()) {
-            types.put(column.name().toLowerCase(Locale.ROOT), column.type);
-        }
+        var types = MetadataColumn.types();
+        types.remove("change_time");
         return types;
     }
 
     @Override
     public void applyReadableMetadata(List<String> names, DataType type) {
-        metadata = names.stream().map(name -> MetadataColumn.valueOf(name.toUpperCase(Locale.ROOT)))
-                .toArray(MetadataColumn[]::new);
+        metadata = MetadataColumn.named(names);
         producedType = type;
     }
 
@@ -107,11 +111,13 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
     /** The reader always emits watermarks. */
     @Override
-    public void applySourceWatermark() {}
+    public void applySourceWatermark() {
+        hasRowWatermark = false;
+    }
 
     @Override
     public DynamicTableSource copy() {
-        var copy = new SqlSource(options, format, physicalType, key);
+        var copy = new SqlSource(options, format, physicalType, key, hasRowWatermark);
         copy.metadata = metadata;
         copy.producedType = producedType;
         return copy;
@@ -139,12 +145,15 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
         private static final long serialVersionUID = 1;
 
         private final DeserializationSchema<RowData> decoder;
+        private final JsonWithSchema json;
         private final MetadataColumn[] metadata;
         private final RowData.FieldGetter[] keyFields;
         // No checkpoint falls between the two rows of an update.
         private transient Object[] keyBefore;
 
-        Decode(DeserializationSchema<RowData> decoder, MetadataColumn[] metadata, RowData.FieldGetter[] key) {
+        Decode(DeserializationSchema<RowData> decoder, JsonWithSchema json, MetadataColumn[] metadata,
+                RowData.FieldGetter[] key) {
+            this.json = json;
             keyFields = key;
             this.decoder = decoder;
             this.metadata = metadata;
@@ -158,15 +167,15 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
 
         @Override
         public void flatMap(Change change, Collector<RowData> out) {
-            var rows = new ArrayList<RowData>();
+            List<RowData> rows;
             try {
-                decoder.deserialize(change.row().value(), new ListCollector<>(rows));
+                rows = json.decode(decoder, change.row());
             } catch (IOException error) {
                 throw change.row().failure("the format cannot decode it", error);
             }
             var columns = new GenericRowData(metadata.length);
             for (int i = 0; i < metadata.length; i++) {
-                columns.setField(i, metadata[i].read(change.row()));
+                columns.setField(i, metadata[i].read(change.row(), change.row()));
             }
             for (var row : rows) {
                 var kind = change.kind() == RowKind.INSERT ? row.getRowKind() : change.kind();
@@ -178,6 +187,11 @@ final class SqlSource implements ScanTableSource, SupportsReadingMetadata, Suppo
             if (rows.isEmpty()) {
                 keyBefore = null;
             }
+        }
+
+        @Override
+        public void close() {
+            json.close();
         }
 
         /** With a key, Flink may drop the old row of an update, and a sink would keep that row. */

@@ -38,13 +38,20 @@ class FormatTest extends ConnectorTestBase {
     }
 
     @Test
-    void sinkFormat1AndItsProgressRowAreFrozen() throws IOException {
+    void enumeratorFormatsAreFrozen() throws IOException {
+        var serializer = new PullSource(null).getEnumeratorCheckpointSerializer();
+        assertEquals(-1, serializer.deserialize(1, new byte[0]));
+        assertEquals("0000000000000007", HEX.formatHex(serializer.serialize(7L)));
+        assertEquals(7, serializer.deserialize(2, serializer.serialize(7L)));
+    }
+
+    @Test
+    void sinkFormatsAndTheProgressRowAreFrozen() throws IOException {
         String request = "22090a017412016b1a0176" + "22080a01741201642001" + "7a060a0173120165";
-        client.createTable("progress");
         client.createTable("t");
         client.createStream("s");
-        var committer = new Committer(client, "progress", "name");
-        committer.recover(Stream.of("01", "", "6964", request).map(HEX::parseHex).toList());
+        var first = Stream.of("01", "", "6964", request).map(HEX::parseHex).toList();
+        var committer = new ManualSink(client, "name", first).committer;
         assertEquals(List.of("e"), values("s"));
         assertEquals(Optional.of("v"), client.run(tx -> tx.get("t", "k")));
         assertEquals(Optional.of("id"), client.run(tx -> tx.get("progress", "name")));
@@ -53,11 +60,15 @@ class FormatTest extends ConnectorTestBase {
         buffer.add(Mutation.put("t", bytes("k"), bytes("v")), 0);
         buffer.add(Mutation.delete("t", bytes("d")), 0);
         buffer.add(Mutation.append("s", bytes("e")), 0);
-        committer.add(1, buffer.drain().get(0));
-        var state = committer.snapshot().stream().map(HEX::formatHex).toList();
-        String randomId = state.get(2);
-        assertEquals(List.of("01", "6964", randomId, request), state);
-        assertFails("unknown format 2", () -> committer.recover(List.of(new byte[] {2})));
+        var inline = new Chunk("a", buffer.drain().get(0).build().toByteArray(), Chunk.INLINE, List.of());
+        committer.add(1, new Prepared(List.of(inline, new Chunk("b", new byte[0], 7, List.of("t"))), 0));
+        var second = List.of("02", "6964", "000161" + "0000001d" + request + "ffffffffffffffff" + "00000000",
+                "000162" + "00000000" + "0000000000000007" + "00000001" + "000174");
+        assertEquals(second, committer.snapshot().stream().map(HEX::formatHex).toList());
+        var restored = new ManualSink(client, "name", committer.snapshot().subList(0, 2)).committer;
+        restored.recover(second.stream().map(HEX::parseHex).toList());
+        assertEquals(second, restored.snapshot().stream().map(HEX::formatHex).toList());
+        assertFails("unknown format 3", () -> committer.recover(List.of(new byte[] {3})));
     }
 
     @Test

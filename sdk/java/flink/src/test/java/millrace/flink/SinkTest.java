@@ -11,6 +11,7 @@ import java.util.Optional;
 import java.util.function.UnaryOperator;
 import java.util.stream.IntStream;
 import millrace.v1.Event;
+import millrace.v1.TransactRequest;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.junit.jupiter.api.Test;
@@ -33,7 +34,7 @@ class SinkTest extends ConnectorTestBase {
             restored.commitUpTo(3);
             assertFails("another job", () -> zombie.commitUpTo(3));
             assertEquals(List.of("a", "b", "c", "d", "e"), values(name));
-            assertEquals(0, restored.pendingBytes());
+            assertEquals(0, restored.committer.pendingCount());
         }
     }
 
@@ -58,6 +59,30 @@ class SinkTest extends ConnectorTestBase {
         zombie.commitUpTo(1);
         assertTrue(expected.equals(values("steps")));
         assertEquals(List.of(""), values("late"));
+    }
+
+    @Test
+    void anInterruptedPublicationEndsWithoutAWholeCheckpoint() throws Exception {
+        node.cli("stream", "create", "marked", "--columns", "n int");
+        client.createTable("progress");
+        var chunks = new ArrayList<Chunk>();
+        for (String stream : List.of("marked", "missing", "marked")) {
+            var request = TransactRequest.newBuilder().addAppends(event(stream, null, "{}")).build();
+            chunks.add(
+                    new Chunk("id" + chunks.size(), request.toByteArray(), Chunk.INLINE, List.of("marked")));
+        }
+        var options = settings("sink.commit-bytes-max=1");
+        var all = new Backlog("progress", "m", "", chunks);
+        var whole = List.of(all.through("id1"));
+        assertFails("unknown_stream", () -> Publication.publish(client, options, whole, true));
+        assertEquals(List.of("flink/m"), client.describeStream("marked").getUnfinishedWritersList());
+        assertEquals(Optional.of("id1\nmarked\nflink/m"),
+                client.run(tx -> tx.get("progress", "unfinished/m")));
+        client.createStream("missing");
+        Publication.publish(client, options, List.of(new Backlog("progress", "a", "", List.of()), all),
+                false);
+        assertEquals(List.of(), client.describeStream("marked").getUnfinishedWritersList());
+        assertEquals(List.of(1, 1), List.of(values("marked").size(), values("missing").size()));
     }
 
     @Test
@@ -128,16 +153,14 @@ class SinkTest extends ConnectorTestBase {
         flink.execute();
     }
 
-    private static Committer restore(String name, List<byte[]> state) throws IOException {
-        client.createTable("progress");
+    private static ManualSink restore(String name, List<byte[]> state) throws IOException {
         client.createStream(name);
-        var committer = new Committer(client, "progress", name);
-        committer.recover(state);
-        return committer;
+        return new ManualSink(client, name, state);
     }
 
-    private static List<byte[]> checkpoint(Committer committer, long id, String stream, String... values) {
-        // Two events fit a transaction.
+    private static List<byte[]> checkpoint(ManualSink committer, long id, String stream, String... values)
+            throws IOException {
+        // Two events fit a chunk.
         var buffer = new SinkBuffer(25);
         List.of(values).forEach(value -> buffer.add(Mutation.append(stream, value.getBytes(UTF_8)), 0));
         buffer.drain().forEach(request -> committer.add(id, request));

@@ -6,29 +6,51 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Deque;
 import java.util.List;
 import java.util.function.BooleanSupplier;
 import millrace.client.Node;
+import millrace.flink.Events.Cut;
+import millrace.flink.Events.Horizon;
 import org.apache.flink.api.common.eventtime.Watermark;
 import org.apache.flink.api.connector.source.ReaderOutput;
+import org.apache.flink.api.connector.source.SourceEvent;
 import org.apache.flink.api.connector.source.SourceOutput;
+import org.apache.flink.metrics.groups.UnregisteredMetricsGroup;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** The reader at each point where Flink could take a checkpoint. */
 class SourceTest extends ConnectorTestBase {
+    private static final Deque<SourceEvent> EVENTS = new ArrayDeque<>();
+
     @Test
-    void noCheckpointFallsInsideASnapshotOrAVersion() throws Exception {
+    void aCheckpointInsideASnapshotIsNotWholeAndNoneIsInsideAVersion() throws Exception {
         for (String key : List.of("1", "2", "3", "1")) {
             commit(event("compacted", key, "v"), event("plain", null, "v"));
         }
         node.cli("stream", "compact", "compacted");
         String large = "x".repeat(1_500_000);
         commit(event("compacted", "4", large), event("plain", null, large), event("plain", null, large));
-        try (var reader = reader(List.of(), "streams=compacted;plain")) {
-            assertEquals(7, nextRecords(reader).size());
+        String[] options = {"streams=compacted;plain", "scan.consumer=inside"};
+        List<Position> state;
+        int count;
+        try (var reader = reader(List.of(), options)) {
+            count = nextRecords(reader).size();
+            state = reader.snapshotState(1);
+            reader.notifyCheckpointComplete(1);
+            assertEquals(Cut.torn(1), EVENTS.getLast());
+        }
+        try (var reader = reader(state, options)) {
+            while (count < 7) {
+                count += nextRecords(reader).size();
+            }
+            assertEquals(7, count);
             assertEquals(3, nextRecords(reader).size());
+            long version = reader.snapshotState(2).get(0).version();
+            assertEquals(version, ((Cut) EVENTS.getLast()).from());
         }
     }
 
@@ -103,10 +125,11 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
-    void aRestoreRefusesOtherStreams() throws Exception {
+    void aRestoreReadsAnAddedStreamAndRefusesAReplacedOne() throws Exception {
+        commit(event("other", null, "older"));
         commit(event("replaced", null, "old"));
         var state = checkpointAfter(List.of("old"), List.of(), "streams=replaced");
-        assertFails("cannot change to [other, replaced]", () -> first(state, "streams=replaced;other"));
+        assertEquals(List.of("older"), first(state, "streams=replaced;other", "scan.start=newest"));
         client.deleteStream("replaced");
         commit(event("replaced", null, "new"));
         assertFails("deleted", () -> first(state, "streams=replaced"));
@@ -178,7 +201,7 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
-    void aNamedStreamCanBeRemovedButNotAdded() throws Exception {
+    void aNamedStreamCanBeRemovedButCannotReturn() throws Exception {
         String removed = "scan.removed-streams=gone";
         commit(event("gone", null, "a"), event("kept", null, "a"));
         var before = checkpointAfter(List.of("a", "a"), List.of(), "streams=gone;kept");
@@ -205,12 +228,14 @@ class SourceTest extends ConnectorTestBase {
     private static PullReader reader(List<Position> state, String... options) {
         var all = settings().set(ADDRESSES, List.of(node.address()));
         all.addAll(settings(options));
-        var reader = new PullReader(all);
+        var reader = new PullReader(new Scan(all), false, EVENTS::add,
+                UnregisteredMetricsGroup.createSourceReaderMetricGroup());
         try {
             if (!state.isEmpty()) {
                 reader.addSplits(state);
             }
             reader.start();
+            reader.handleSourceEvents(Horizon.UNLIMITED);
         } catch (IllegalStateException refusal) {
             reader.close();
             throw refusal;

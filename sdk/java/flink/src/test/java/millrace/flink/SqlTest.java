@@ -7,38 +7,17 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
-import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.SavepointFormatType;
-import org.apache.flink.runtime.minicluster.MiniCluster;
-import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
-import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.api.TableResult;
-import org.junit.jupiter.api.AfterAll;
-import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Whole jobs in Flink SQL. */
-class SqlTest extends ConnectorTestBase {
+class SqlTest extends SqlTestBase {
     private static final String TO_END = "scan.bounded=true";
     private static final String PARTIAL = "partial=columns";
-    private static MiniCluster cluster;
-
-    @BeforeAll
-    static void startFlink() throws Exception {
-        var loopback = settings("rest.address=127.0.0.1", "rest.bind-address=127.0.0.1", "rest.bind-port=0",
-                "jobmanager.bind-host=127.0.0.1", "taskmanager.bind-host=127.0.0.1");
-        var options = new MiniClusterConfiguration.Builder().setConfiguration(loopback);
-        cluster = new MiniCluster(options.setNumSlotsPerTaskManager(4).build());
-        cluster.start();
-    }
-
-    @AfterAll
-    static void stopFlink() throws Exception {
-        cluster.close();
-    }
 
     @Test
     void capturedChangesBecomeWholeRows() {
@@ -171,13 +150,12 @@ class SqlTest extends ConnectorTestBase {
             assertFails("in the middle of a version", () -> discard(flink, "refused"));
         }
         assertFails("needs streaming mode", () -> insert(flink("execution.runtime-mode=batch"), "refused"));
-        assertFails("sink.buffer-bytes-max (9)", () -> insert(flink(), "refused", "sink.buffer-bytes-max=9"));
         assertEquals(1, values("refused").size());
     }
 
     @Test
     void aBoundedJobWritesAllAndItsNameCannotBeReused() throws Exception {
-        insert(flink(), "named");
+        insert(flink(), "named", "sink.buffer-bytes-max=9");
         assertFails("sink.name (named) has the progress", () -> insert(flink(), "named"));
         assertEquals(List.of("{'a':1}", "{'a':2}"), values("named"));
     }
@@ -202,19 +180,6 @@ class SqlTest extends ConnectorTestBase {
         assertFails("sink.name (totals) has the progress", () -> sum(flink(restore), TO_END).await());
     }
 
-    private static TableEnvironment flink(String... settings) {
-        return TableEnvironment.create(job(settings));
-    }
-
-    private static Configuration job(String... settings) {
-        var all = settings("parallelism.default=2", "execution.checkpointing.interval=100ms",
-                "restart-strategy.type=none", "pipeline.generic-types=false", "execution.target=remote",
-                "execution.attached=true", "rest.address=127.0.0.1",
-                "rest.port=" + cluster.getRestAddress().join().getPort());
-        all.addAll(settings(settings));
-        return all;
-    }
-
     /** By default, a table has the stream of its name, in JSON. */
     private static void table(TableEnvironment flink, String name, String columns, String... options) {
         var all = settings("connector=millrace", "addresses=" + node.address(), "format=json",
@@ -234,17 +199,5 @@ class SqlTest extends ConnectorTestBase {
     private static void insert(TableEnvironment flink, String name, String... options) throws Exception {
         table(flink, name, "a INT", options);
         flink.executeSql("INSERT INTO " + name + " VALUES (1), (2)").await();
-    }
-
-    /** For jobs that fail: cancelling Flink's collecting sink before it opens kills the task manager. */
-    private static void discard(TableEnvironment flink, String from) throws Exception {
-        var sink = TableDescriptor.forConnector("blackhole").build();
-        flink.sqlQuery("SELECT * FROM " + from).executeInsert(sink).await();
-    }
-
-    private static String select(TableEnvironment flink, String from) {
-        var rows = new ArrayList<String>();
-        flink.executeSql("SELECT * FROM " + from).collect().forEachRemaining(row -> rows.add(row.toString()));
-        return String.join(" ", rows);
     }
 }

@@ -1,0 +1,170 @@
+package millrace.flink;
+
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.NavigableMap;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
+import millrace.flink.Events.Cut;
+import millrace.flink.Events.Fetched;
+import millrace.flink.Events.Horizon;
+
+/**
+ * Makes all sources of a job checkpoint at one version. Its enumerators share it in the JobManager.
+ *
+ * <p>No reader emits beyond the horizon, which is the lowest version that all have in memory. So each can
+ * reach it before a checkpoint without waiting for the cluster. Sinks do not rely on that: each reader
+ * reports what its checkpoint has, and output is committed only if those reports agree.
+ */
+final class JobCuts {
+    static final int CHECKPOINTS_MAX = 64;
+    private static final Map<String, JobCuts> JOBS = new ConcurrentHashMap<>();
+
+    private final Set<Member> members = new HashSet<>();
+    private final NavigableMap<Long, Checkpoint> checkpoints = new TreeMap<>();
+    // By log.
+    private final Map<Long, Long> boundedEnds = new HashMap<>();
+
+    /** One source. Its fields belong to the lock of its JobCuts. */
+    static final class Member {
+        private final boolean isBounded;
+        private final int readerCount;
+        private final Runnable onChange;
+        private final Map<Integer, Fetched> fetched = new HashMap<>();
+        private long lastCheckpoint;
+        // Of a bounded scan; negative until it is known.
+        private volatile long end;
+
+        Member(boolean isBounded, int readerCount, Runnable onChange) {
+            this.isBounded = isBounded;
+            this.readerCount = readerCount;
+            this.onChange = onChange;
+        }
+
+        void restoreEnd(long version) {
+            end = version;
+        }
+
+        long end() {
+            return end;
+        }
+    }
+
+    enum Verdict { WHOLE, TORN, UNKNOWN }
+
+    /** The readers' reports of one checkpoint. */
+    static final class Checkpoint {
+        private final Map<Member, Horizon> horizons = new HashMap<>();
+        private final Map<List<?>, Cut> cuts = new HashMap<>();
+
+        synchronized Verdict verdict() {
+            if (cuts.containsValue(null)) {
+                return Verdict.UNKNOWN;
+            }
+            var from = new HashMap<Long, Long>();
+            cuts.values().forEach(cut -> from.merge(cut.log(), cut.from(), Math::max));
+            boolean agree = cuts.values().stream().allMatch(cut -> from.get(cut.log()) <= cut.through());
+            return agree ? Verdict.WHOLE : Verdict.TORN;
+        }
+
+        /** Without a cut, it waits for one. */
+        private synchronized void put(Member member, int reader, Cut cut) {
+            cuts.putIfAbsent(List.of(member, reader), cut);
+        }
+    }
+
+    static JobCuts join(String job, Member member) {
+        return JOBS.compute(job, (id, found) -> (found == null ? new JobCuts() : found).add(member));
+    }
+
+    static void leave(String job, Member member) {
+        JOBS.computeIfPresent(job, (id, found) -> found.remove(member) ? null : found);
+    }
+
+    /** Call it while the checkpoint is in progress. Without Millrace sources, every checkpoint is whole. */
+    static Checkpoint find(String job, long checkpoint) {
+        var cuts = JOBS.get(job);
+        return cuts == null ? new Checkpoint() : cuts.find(checkpoint);
+    }
+
+    /** Without a report, the reader has restarted. */
+    synchronized void setFetched(Member member, int reader, Fetched report) {
+        member.fetched.compute(reader, (key, old) -> report);
+        members.forEach(each -> each.onChange.run());
+    }
+
+    synchronized Horizon horizon(Member member) {
+        var latest = checkpoints.lastEntry();
+        if (latest != null && latest.getKey() > member.lastCheckpoint) {
+            return latest.getValue().horizons.getOrDefault(member, Horizon.NONE);
+        }
+        return currentHorizon(member);
+    }
+
+    /** The first source to call it fixes the horizons of all, until each has called it too. */
+    synchronized Horizon begin(Member member, long id, Set<Integer> readers) {
+        var checkpoint = checkpoints.computeIfAbsent(id, key -> new Checkpoint());
+        members.forEach(each -> checkpoint.horizons.computeIfAbsent(each, this::currentHorizon));
+        readers.forEach(reader -> checkpoint.put(member, reader, null));
+        checkpoints.headMap(id - CHECKPOINTS_MAX).clear();
+        release(member, id);
+        return checkpoint.horizons.get(member);
+    }
+
+    synchronized void release(Member member, long checkpoint) {
+        member.lastCheckpoint = Math.max(member.lastCheckpoint, checkpoint);
+        member.onChange.run();
+    }
+
+    synchronized void report(Member member, int reader, Cut cut) {
+        find(cut.checkpoint()).put(member, reader, cut);
+    }
+
+    private synchronized Checkpoint find(long id) {
+        var found = checkpoints.get(id);
+        if (found == null) {
+            found = new Checkpoint();
+            found.cuts.put(List.of(), Cut.torn(id));
+        }
+        return found;
+    }
+
+    private Horizon currentHorizon(Member member) {
+        // A reader without streams reports the highest version, and no log.
+        var own = member.fetched.values().stream().min(Comparator.comparingLong(Fetched::version));
+        if (member.isBounded) {
+            own.ifPresent(proposal -> member.end = boundedEnds.computeIfAbsent(proposal.log(),
+                    log -> member.end < 0 ? proposal.version() : member.end));
+            return own.isEmpty() ? Horizon.NONE : new Horizon(member.end, 0, false);
+        }
+        var all = members.stream().filter(each -> !each.isBounded).toList();
+        if (all.size() == 1 && member.readerCount == 1) {
+            return Horizon.UNLIMITED;
+        } else if (own.isEmpty() || all.stream().anyMatch(each -> each.fetched.size() < each.readerCount)) {
+            return Horizon.NONE;
+        }
+        var reports = all.stream().flatMap(each -> each.fetched.values().stream())
+                .filter(report -> report.log() == own.get().log()).toList();
+        long version = reports.stream().mapToLong(Fetched::version).min().orElseThrow();
+        // A restored reader may have emitted beyond the horizon.
+        var times = reports.stream().filter(report -> report.emitted() <= version).mapToLong(Fetched::timeMs);
+        return new Horizon(version, times.max().orElse(0), false);
+    }
+
+    private synchronized JobCuts add(Member member) {
+        // A failover replaces the enumerators one at a time.
+        member.lastCheckpoint = checkpoints.isEmpty() ? 0 : checkpoints.lastKey();
+        members.add(member);
+        return this;
+    }
+
+    /** Returns whether it was the last. */
+    private synchronized boolean remove(Member member) {
+        members.remove(member);
+        return members.isEmpty();
+    }
+}

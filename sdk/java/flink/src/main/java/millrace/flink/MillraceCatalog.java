@@ -1,0 +1,187 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.SINK_NAME;
+import static millrace.flink.MillraceOptions.STREAMS;
+
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.TreeSet;
+import millrace.client.Client;
+import millrace.client.MillraceException;
+import millrace.v1.DescribeStreamResponse;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.table.catalog.CatalogBaseTable;
+import org.apache.flink.table.catalog.CatalogDatabase;
+import org.apache.flink.table.catalog.CatalogDatabaseImpl;
+import org.apache.flink.table.catalog.CatalogTable;
+import org.apache.flink.table.catalog.GenericInMemoryCatalog;
+import org.apache.flink.table.catalog.ObjectPath;
+import org.apache.flink.table.catalog.ResolvedCatalogBaseTable;
+import org.apache.flink.table.catalog.UniqueConstraint;
+import org.apache.flink.table.catalog.exceptions.CatalogException;
+import org.apache.flink.table.catalog.exceptions.DatabaseNotExistException;
+import org.apache.flink.table.catalog.exceptions.TableAlreadyExistException;
+import org.apache.flink.table.catalog.exceptions.TableNotExistException;
+import org.apache.flink.table.factories.FactoryUtil;
+import org.apache.flink.table.types.logical.RowType;
+
+/**
+ * The streams with schemas, as tables. A name's first dot ends its database. The base class has the defaults
+ * for what Millrace does not store, such as statistics and partitions.
+ */
+final class MillraceCatalog extends GenericInMemoryCatalog {
+    /** The database of the names without a dot. */
+    static final String UNQUALIFIED = "default";
+
+    private final Configuration options;
+    private Client client;
+
+    MillraceCatalog(String name, String database, Configuration options) {
+        super(name, database);
+        this.options = options;
+    }
+
+    @Override
+    public void open() {
+        client = MillraceOptions.connect(options);
+        Lookups.latestVersion(client);
+    }
+
+    @Override
+    public void close() {
+        if (client != null) {
+            client.close();
+        }
+    }
+
+    /** A created database lasts for the session, and then for as long as it has a table. */
+    @Override
+    public List<String> listDatabases() {
+        var names = new TreeSet<>(super.listDatabases());
+        client.listStreams("").forEach(stream -> names.add(path(stream.getName()).getDatabaseName()));
+        names.add(UNQUALIFIED);
+        return List.copyOf(names);
+    }
+
+    @Override
+    public boolean databaseExists(String name) {
+        return name.equals(UNQUALIFIED) || super.databaseExists(name)
+                || !client.listStreams(name + ".").isEmpty();
+    }
+
+    @Override
+    public CatalogDatabase getDatabase(String name) throws DatabaseNotExistException {
+        if (!databaseExists(name)) {
+            throw new DatabaseNotExistException(getName(), name);
+        }
+        return new CatalogDatabaseImpl(Map.of(), null);
+    }
+
+    @Override
+    public List<String> listTables(String database) throws DatabaseNotExistException {
+        getDatabase(database);
+        return client.listStreams(database.equals(UNQUALIFIED) ? "" : database + ".").stream()
+                .map(stream -> path(stream.getName()))
+                .filter(path -> path.getDatabaseName().equals(database) && tableExists(path))
+                .map(ObjectPath::getObjectName).toList();
+    }
+
+    @Override
+    public boolean tableExists(ObjectPath path) {
+        return describe(path).isPresent();
+    }
+
+    @Override
+    public CatalogBaseTable getTable(ObjectPath path) throws TableNotExistException {
+        var found = describe(path).orElseThrow(() -> new TableNotExistException(getName(), path));
+        var schema = found.getSchema();
+        var columns = org.apache.flink.table.api.Schema.newBuilder();
+        for (var column : schema.getColumnsList()) {
+            var type = ColumnTypes.toFlink(column.getType());
+            columns.column(column.getName(), column.getNotNull() ? type.notNull() : type);
+        }
+        if (schema.getKeyCount() > 0) {
+            columns.primaryKey(schema.getKeyList());
+        }
+        var all = new HashMap<>(options.toMap());
+        all.put(FactoryUtil.CONNECTOR.key(), "millrace");
+        all.put(STREAMS.key(), String.join(";", Lookups.partitions(client, stream(path))));
+        // A table that is created again must not inherit the progress of its sink.
+        all.put(SINK_NAME.key(), stream(path) + "/" + found.getStream().getId());
+        return CatalogTable.newBuilder().schema(columns.build()).options(all).build();
+    }
+
+    @Override
+    public void createTable(ObjectPath path, CatalogBaseTable table, boolean ignoreIfExists)
+            throws TableAlreadyExistException {
+        if (tableExists(path)) {
+            if (!ignoreIfExists) {
+                throw new TableAlreadyExistException(getName(), path);
+            }
+            return;
+        }
+        var schema = ((ResolvedCatalogBaseTable<?>) table).getResolvedSchema();
+        if (!(table instanceof CatalogTable plain) || plain.isPartitioned() || !table.getOptions().isEmpty()
+                || !schema.getWatermarkSpecs().isEmpty()
+                || !schema.getColumns().stream().allMatch(column -> column.isPhysical())) {
+            throw new CatalogException("Millrace stores only columns and a key: use CREATE TEMPORARY for "
+                    + path);
+        }
+        var key = schema.getPrimaryKey().map(UniqueConstraint::getColumns).orElse(List.of());
+        var row = (RowType) schema.toPhysicalRowDataType().getLogicalType();
+        client.createTyped(stream(path), ColumnTypes.toSchema(row, key));
+    }
+
+    @Override
+    public void dropTable(ObjectPath path, boolean ignoreIfNotExists) throws TableNotExistException {
+        var found = describe(path);
+        if (found.filter(of -> !of.getSchema().getSource().isEmpty() || of.getCursorsCount() > 0)
+                .isPresent()) {
+            throw new CatalogException(path + " has a source or consumers: use millrace stream delete");
+        } else if (found.isPresent()) {
+            client.deleteStream(stream(path));
+        } else if (!ignoreIfNotExists) {
+            throw new TableNotExistException(getName(), path);
+        }
+    }
+
+    @Override
+    public void alterTable(ObjectPath path, CatalogBaseTable table, boolean ignoreIfNotExists) {
+        throw new CatalogException("change the columns of " + path + " with millrace stream schema");
+    }
+
+    @Override
+    public void renameTable(ObjectPath path, String name, boolean ignoreIfNotExists) {
+        throw new CatalogException("Millrace cannot rename " + path);
+    }
+
+    @Override
+    public void dropDatabase(String name, boolean ignoreIfNotExists, boolean cascade) {
+        throw new CatalogException("the database " + name + " ends with its last table");
+    }
+
+    private Optional<DescribeStreamResponse> describe(ObjectPath path) {
+        try {
+            return Lookups.describe(client, stream(path)).filter(DescribeStreamResponse::hasSchema);
+        } catch (MillraceException error) {
+            // The planner also probes names that the query does not mean.
+            if (error.code().equals("permission_denied")) {
+                return Optional.empty();
+            }
+            throw error;
+        }
+    }
+
+    private static String stream(ObjectPath path) {
+        return path.getDatabaseName().equals(UNQUALIFIED) ? path.getObjectName() : path.getFullName();
+    }
+
+    private static ObjectPath path(String stream) {
+        String[] parts = stream.split("\\.", 2);
+        boolean isQualified = parts.length == 2 && !parts[1].isEmpty()
+                && !List.of("", UNQUALIFIED).contains(parts[0]);
+        return isQualified ? new ObjectPath(parts[0], parts[1]) : new ObjectPath(UNQUALIFIED, stream);
+    }
+}

@@ -1,0 +1,153 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.STREAMS;
+
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import millrace.flink.Events.Cut;
+import millrace.flink.Events.Fetched;
+import millrace.flink.Events.Finished;
+import millrace.flink.Events.Horizon;
+import org.apache.flink.api.connector.source.SourceEvent;
+import org.apache.flink.api.connector.source.SplitEnumerator;
+import org.apache.flink.api.connector.source.SplitEnumeratorContext;
+
+/**
+ * Gives new streams to a source's readers, and connects them to {@link JobCuts}. Its state is the end of a
+ * bounded scan, at which the job's other scans may have finished.
+ */
+final class PullEnumerator implements SplitEnumerator<Position, Long> {
+    private final SplitEnumeratorContext<Position> context;
+    private final Scan scan;
+    private final String job;
+    private final JobCuts.Member member;
+    private final JobCuts cuts;
+    // These are by reader.
+    private final Map<Integer, Horizon> sent = new HashMap<>();
+    private final Map<Integer, Set<String>> owned = new HashMap<>();
+    private final Set<Integer> unassigned = new TreeSet<>();
+    private final Set<Integer> running = new HashSet<>();
+    private final AtomicBoolean isSendQueued = new AtomicBoolean(true);
+    private boolean isRestored;
+
+    PullEnumerator(SplitEnumeratorContext<Position> context, Scan scan, long end) {
+        this.context = context;
+        this.scan = scan;
+        job = Objects.requireNonNull(context.metricGroup().getAllVariables().get("<job_id>"), "the job's id");
+        member = new JobCuts.Member(scan.isBounded(), context.currentParallelism(), this::queueSend);
+        member.restoreEnd(end);
+        cuts = JobCuts.join(job, member);
+    }
+
+    @Override
+    public void start() {
+        isSendQueued.set(false);
+    }
+
+    @Override
+    public void addReader(int reader) {
+        running.add(reader);
+        sent.remove(reader);
+        cuts.setFetched(member, reader, null);
+    }
+
+    @Override
+    public void addSplitsBack(List<Position> splits, int reader) {
+        owned.remove(reader);
+    }
+
+    @Override
+    public void handleSplitRequest(int reader, String host) {}
+
+    @Override
+    public void handleSourceEvent(int reader, SourceEvent event) {
+        if (event instanceof Fetched fetched) {
+            cuts.setFetched(member, reader, fetched);
+        } else if (event instanceof Cut cut) {
+            cuts.report(member, reader, cut);
+        } else if (event instanceof Finished) {
+            running.remove(reader);
+        } else if (event instanceof Events.Streams restored) {
+            owned.put(reader, restored.names());
+            isRestored |= restored.isRestored();
+            unassigned.add(reader);
+            assignNewStreams();
+        }
+    }
+
+    /** Flink delivers these events before the checkpoint, and later ones after it. */
+    @Override
+    public Long snapshotState(long checkpoint) {
+        var horizon = cuts.begin(member, checkpoint, running);
+        if (!scan.isBounded() && !horizon.equals(Horizon.UNLIMITED)) {
+            sent.clear();
+            send(new Horizon(horizon.version(), horizon.timeMs(), true));
+            sent.replaceAll((reader, due) -> horizon);
+        }
+        return scan.isBounded() ? member.end() : Horizon.NONE.version();
+    }
+
+    @Override
+    public void notifyCheckpointAborted(long checkpoint) {
+        cuts.release(member, checkpoint);
+    }
+
+    @Override
+    public void close() {
+        JobCuts.leave(job, member);
+    }
+
+    private void assignNewStreams() {
+        int count = context.currentParallelism();
+        if (owned.size() < count || context.registeredReaders().size() < count) {
+            return;
+        }
+        var missing = new TreeSet<>(scan.options().get(STREAMS));
+        owned.values().forEach(missing::removeAll);
+        for (String stream : missing) {
+            Collections.min(unassigned.stream().map(owned::get).toList(), Comparator.comparingInt(Set::size))
+                    .add(stream);
+        }
+        for (int reader : unassigned) {
+            context.sendEventToSourceReader(reader,
+                    new Events.Streams(new TreeSet<>(owned.get(reader)), isRestored));
+        }
+        unassigned.clear();
+    }
+
+    /** Any enumerator's thread calls it. */
+    private void queueSend() {
+        if (isSendQueued.getAndSet(true)) {
+            return;
+        }
+        try {
+            context.runInCoordinatorThread(() -> {
+                isSendQueued.set(false);
+                send(cuts.horizon(member));
+            });
+        } catch (RejectedExecutionException closing) {
+            isSendQueued.set(false);
+        }
+    }
+
+    /** An event for a task that has ended fails the job, so a bounded reader gets only its end. */
+    private void send(Horizon horizon) {
+        if (scan.isBounded() && horizon.equals(Horizon.NONE)) {
+            return;
+        }
+        for (int reader : context.registeredReaders().keySet()) {
+            if (!horizon.equals(sent.put(reader, horizon))) {
+                context.sendEventToSourceReader(reader, horizon);
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+package millrace.flink;
+
+import java.io.IOException;
+import java.io.Serializable;
+import java.io.UncheckedIOException;
+import java.util.List;
+import java.util.Map;
+import java.util.NavigableMap;
+import java.util.TreeMap;
+import org.apache.flink.api.common.functions.AggregateFunction;
+import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
+import org.apache.flink.util.InstantiationUtil;
+
+/**
+ * Runs in the JobManager. The sinks of a group leave their backlogs here during a checkpoint, and afterwards
+ * get all of them with the sources' verdict.
+ *
+ * <p>Flink uses the job's class loader only for the function, so that carries the request, and returns bytes.
+ *
+ * @param backlog null to only ask
+ */
+record Rendezvous(String job, long checkpoint, Backlog backlog)
+        implements AggregateFunction<Object, NavigableMap<Long, Rendezvous.Round>, byte[]> {
+    /** The backlogs are ordered by name. */
+    record Reply(JobCuts.Verdict verdict, List<Backlog> backlogs) implements Serializable {}
+
+    record Round(JobCuts.Checkpoint cuts, Map<String, Backlog> backlogs) {}
+
+    static Reply call(StreamingRuntimeContext task, String group, long checkpoint, Backlog backlog)
+            throws IOException, ClassNotFoundException {
+        var request = new Rendezvous(task.getJobInfo().getJobId().toString(), checkpoint, backlog);
+        byte[] reply = task.getGlobalAggregateManager().updateGlobalAggregate(group, "", request);
+        return InstantiationUtil.deserializeObject(reply, Rendezvous.class.getClassLoader());
+    }
+
+    @Override
+    public NavigableMap<Long, Round> createAccumulator() {
+        return new TreeMap<>();
+    }
+
+    @Override
+    public NavigableMap<Long, Round> add(Object unused, NavigableMap<Long, Round> rounds) {
+        if (backlog != null) {
+            // Only now: after the checkpoint, a failover may have closed the enumerators.
+            rounds.computeIfAbsent(checkpoint, id -> new Round(JobCuts.find(job, id), new TreeMap<>()))
+                    .backlogs.put(backlog.sink(), backlog);
+            rounds.headMap(checkpoint - JobCuts.CHECKPOINTS_MAX).clear();
+        }
+        return rounds;
+    }
+
+    @Override
+    public byte[] getResult(NavigableMap<Long, Round> rounds) {
+        var round = backlog == null ? rounds.get(checkpoint) : null;
+        try {
+            return InstantiationUtil.serializeObject(round == null
+                    ? new Reply(JobCuts.Verdict.TORN, List.of())
+                    : new Reply(round.cuts.verdict(), List.copyOf(round.backlogs.values())));
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+    }
+
+    @Override
+    public NavigableMap<Long, Round> merge(NavigableMap<Long, Round> one, NavigableMap<Long, Round> other) {
+        throw new UnsupportedOperationException("a job has one JobManager");
+    }
+}

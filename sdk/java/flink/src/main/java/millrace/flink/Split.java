@@ -1,0 +1,118 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.CONSUMER;
+
+import java.util.List;
+import java.util.Optional;
+import millrace.client.Client;
+import millrace.flink.CheckedPull.Version;
+import millrace.v1.PullResponse;
+
+/** The streams of one pull, and how far a reader has emitted them. */
+final class Split {
+    final Fetcher fetcher;
+    private final Scan scan;
+    private final Position start;
+    // Null without a consumer.
+    private final Cursors cursors;
+    // Null before the first response.
+    private Version emitted;
+    // The first after any snapshot.
+    private long firstVersion = -1;
+    private long log;
+    private boolean hasHistory;
+
+    Split(Scan scan, Client client, Position start, Runnable onChange) {
+        this.scan = scan;
+        this.start = start;
+        hasHistory = scan.plan() == null;
+        cursors = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
+        fetcher = new Fetcher(new CheckedPull(scan, client, cursors, start), onChange);
+    }
+
+    /** Takes the first response, which has only the position, whatever its version. */
+    boolean hasBegun() {
+        if (emitted == null) {
+            // Nodes of 0.3.0 name their log only in the token.
+            take(Long.MAX_VALUE).ifPresent(first -> log = first.hasLogId()
+                    ? first.getLogId() : Long.parseUnsignedLong(first.getResumeToken().split("\\.")[1]));
+        }
+        return emitted != null;
+    }
+
+    Optional<PullResponse> take(long through) {
+        var next = Optional.ofNullable(fetcher.takeThrough(through));
+        emitted = next.orElse(emitted);
+        if (firstVersion < 0 && emitted != null && !isInSnapshot()) {
+            firstVersion = version();
+        }
+        return next.map(Version::response);
+    }
+
+    long log() {
+        return log;
+    }
+
+    long version() {
+        return emitted.response().getVersion();
+    }
+
+    /** The streams do not change between {@link #version} and this one. */
+    long unchangedThrough() {
+        long next = fetcher.nextVersion();
+        return next == Long.MAX_VALUE ? version() : Math.max(version(), next - 1);
+    }
+
+    boolean isInSnapshot() {
+        return emitted.response().getPartial();
+    }
+
+    /** Rows from before the job was planned may have other types, so they count only together. */
+    boolean isWhole() {
+        return hasHistory && isBetweenChanges();
+    }
+
+    /** Returns the streams once, when they first have a state that must fit the table's types. */
+    List<String> endHistory() {
+        if (hasHistory || !isBetweenChanges() || unchangedThrough() < scan.plan().version()) {
+            return List.of();
+        }
+        hasHistory = true;
+        return start.request().getStreamsList();
+    }
+
+    Position snapshot(long checkpoint, long watermarkMs, boolean isWhole) {
+        if (emitted == null) {
+            return start;
+        }
+        var request = start.request().toBuilder().setResumeToken(emitted.response().getResumeToken());
+        // The consumer's cursors keep the snapshot that a restore continues in.
+        request.setConsumer(isInSnapshot() ? scan.options().get(CONSUMER, "") : "");
+        var position = new Position(request.build(), version(), watermarkMs, emitted.streams());
+        if (cursors != null && (isWhole || isInSnapshot())) {
+            cursors.checkpointTaken(checkpoint, position, true);
+        } else if (cursors != null) {
+            // Sinks hold this checkpoint's output, so a job that starts at the cursors needs its input.
+            var first = new Position(position.request(), firstVersion, watermarkMs, position.streams());
+            cursors.checkpointTaken(checkpoint, first, false);
+        }
+        return position;
+    }
+
+    void checkpointCompleted(long checkpoint) {
+        if (cursors != null) {
+            cursors.checkpointCompleted(checkpoint);
+        }
+    }
+
+    void close() {
+        fetcher.close();
+        if (cursors != null) {
+            cursors.close();
+        }
+    }
+
+    private boolean isBetweenChanges() {
+        return emitted != null && !isInSnapshot() && !emitted.response().getUnfinished();
+    }
+}

@@ -1,0 +1,105 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.STREAMS;
+import static org.apache.flink.util.Preconditions.checkArgument;
+import static org.apache.flink.util.Preconditions.checkState;
+
+import com.google.protobuf.ByteString;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.locks.LockSupport;
+import java.util.stream.IntStream;
+import millrace.client.Client;
+import millrace.v1.Query;
+import org.apache.flink.annotation.Internal;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.table.connector.Projection;
+import org.apache.flink.table.data.RowData;
+import org.apache.flink.table.functions.FunctionContext;
+import org.apache.flink.table.functions.LookupFunction;
+import org.apache.flink.table.types.logical.RowType;
+
+/** A lookup join's reads of a typed table's latest rows. Flink needs it to be public. */
+@Internal
+public final class TypedLookup extends LookupFunction {
+    private static final long serialVersionUID = 1;
+    private static final long PAUSE_NS = 100_000_000;
+
+    private final Configuration options;
+    private final TablePlan plan;
+    private final RowDecoder decoder;
+    private final RowEncoder prefix;
+    // The join's columns, in a row of the table and in a lookup's key.
+    private final int[] columns;
+    private final RowData.FieldGetter[] wanted;
+    private transient Client client;
+
+    TypedLookup(Configuration options, TablePlan plan, RowType type, int[] columns) {
+        var schema = plan.streams().get(options.get(STREAMS).get(0)).getSchema();
+        var keyType = (RowType) Projection.of(columns).project(type);
+        int count = (int) schema.getKeyList().stream().takeWhile(keyType.getFieldNames()::contains).count();
+        checkArgument(count > 0, "a lookup join needs the first columns of the key %s", schema.getKeyList());
+        this.options = options;
+        this.plan = plan.reading(type.getFieldNames());
+        this.columns = columns;
+        decoder = new RowDecoder(type);
+        prefix = RowEncoder.keys(keyType, schema, count);
+        wanted = new RowData.FieldGetter[columns.length];
+        Arrays.setAll(wanted, i -> RowData.createFieldGetter(keyType.getTypeAt(i).copy(true), i));
+    }
+
+    @Override
+    public void open(FunctionContext context) {
+        client = MillraceOptions.connect(options);
+    }
+
+    @Override
+    public Collection<RowData> lookup(RowData key) {
+        var query = Query.newBuilder().setTable(options.get(STREAMS).get(0));
+        try {
+            query.setPrefix(ByteString.copyFrom(prefix.serialize(key)));
+        } catch (IllegalArgumentException noRowHasSuchAKey) {
+            return List.of();
+        }
+        var rows = new ArrayList<RowData>();
+        for (var found : scanFinished(query.build())) {
+            var row = decoder.decode(found.getValue().toByteArray());
+            if (IntStream.range(0, columns.length).allMatch(i -> !key.isNullAt(i)
+                    && Objects.deepEquals(wanted[i].getFieldOrNull(key), row.getField(columns[i])))) {
+                rows.add(row);
+            }
+        }
+        return rows;
+    }
+
+    @Override
+    public void close() {
+        if (client != null) {
+            client.close();
+        }
+    }
+
+    /** An unfinished table may lack rows, and the join would not ask again. */
+    private List<millrace.v1.Row> scanFinished(Query query) {
+        long endNs = System.nanoTime() + options.get(MillraceOptions.TIMEOUT).toNanos();
+        while (true) {
+            if (isFinished(query.getTable())) {
+                var rows = client.run(transaction -> transaction.scan(query));
+                if (isFinished(query.getTable())) {
+                    return rows;
+                }
+            }
+            checkState(System.nanoTime() < endNs, "%s is still unfinished", query.getTable());
+            LockSupport.parkNanos(PAUSE_NS);
+        }
+    }
+
+    private boolean isFinished(String table) {
+        var found = client.describeStream(table);
+        plan.check(table, found.getSchema());
+        return found.getUnfinishedWritersCount() == 0;
+    }
+}

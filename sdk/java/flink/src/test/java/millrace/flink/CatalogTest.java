@@ -1,0 +1,158 @@
+package millrace.flink;
+
+import static com.google.protobuf.ByteString.copyFromUtf8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.List;
+import millrace.v1.PullRequest;
+import millrace.v1.TransactRequest;
+import millrace.v1.Write;
+import org.apache.flink.core.execution.JobClient;
+import org.apache.flink.core.execution.SavepointFormatType;
+import org.apache.flink.table.api.TableEnvironment;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Typed tables through the catalog. */
+class CatalogTest extends SqlTestBase {
+    private static final String BATCH = "execution.runtime-mode=batch";
+
+    @Test
+    void everyTypeIsReadAsItWasWritten() throws Exception {
+        var flink = catalog();
+        flink.executeSql("""
+                CREATE TABLE kinds (k STRING, n BIGINT, b BOOLEAN, s SMALLINT, f FLOAT, d DOUBLE,
+                    m DECIMAL(38, 9), y BYTES, a DATE, t TIMESTAMP(6), z TIMESTAMP_LTZ(6), e INT,
+                    PRIMARY KEY (n, k) NOT ENFORCED)""");
+        String row = """
+                (VALUES ('é"', -9223372036854775807, TRUE, CAST(-1 AS SMALLINT), CAST('0.1' AS FLOAT),
+                    CAST('NaN' AS DOUBLE),
+                    CAST('-12345678901234567890123456789.000000001' AS DECIMAL(38, 9)), X'00FF',
+                    DATE '1969-12-31', TIMESTAMP '1969-12-31 23:59:59.999999',
+                    CAST(TIMESTAMP '2026-03-01 10:00:00.123456' AS TIMESTAMP_LTZ(6)), CAST(NULL AS INT)))""";
+        flink.executeSql("INSERT INTO kinds SELECT * FROM " + row).await();
+        assertTrue(List.of(flink.listTables()).contains("kinds"));
+        assertEquals(select(flink, row), select(catalog(BATCH), "kinds"));
+        flink.executeSql("DROP TABLE kinds");
+        assertEquals(List.of(), client.listStreams("kinds"));
+    }
+
+    @Test
+    void batchLookupAndTemporalJoinsSeeTheirOwnTimes() throws Exception {
+        var flink = catalog();
+        create(flink, "rates", "sales");
+        client.transact(put("rates", 1, 10).build());
+        client.transact(put("sales", 7, 1).build());
+        // Flink's times are milliseconds.
+        Thread.sleep(5);
+        client.transact(put("rates", 1, 20).build());
+        String join = "(SELECT s.k, r.n FROM %s s JOIN %s r ON s.n = r.k)";
+        assertEquals("+I[7, 20]", select(catalog(BATCH), join.formatted("sales", "rates")));
+        for (String name : List.of("rates", "sales")) {
+            flink.executeSql("""
+                    CREATE TEMPORARY TABLE timed_%s (p AS PROCTIME(),
+                        t TIMESTAMP_LTZ(3) METADATA FROM 'change_time', WATERMARK FOR t AS SOURCE_WATERMARK())
+                    WITH ('scan.bounded' = 'true') LIKE %<s""".formatted(name));
+        }
+        String asOf = " FOR SYSTEM_TIME AS OF s.";
+        assertEquals("+I[7, 20]", select(flink, join.formatted("timed_sales", "rates" + asOf + "p")));
+        assertEquals("+I[7, 10]", select(flink, join.formatted("timed_sales", "timed_rates" + asOf + "t")));
+    }
+
+    @Test
+    void separateSourcesAndSinksCommitWholeTransactionsAcrossASavepoint(@TempDir Path path) throws Exception {
+        create(catalog(), "debits", "credits", "debits_sum", "credits_sum");
+        var job = sums(catalog());
+        book(1, 30, job);
+        // A transaction in two commits, with checkpoints and a restore between them.
+        var first = put("debits", 31, 1);
+        first.getPartBuilder().setWriter("w").addStreams("debits").addStreams("credits");
+        client.transact(first.build());
+        Thread.sleep(500);
+        String saved = job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        job = sums(catalog("execution.state-recovery.path=" + saved, "parallelism.default=3"));
+        Thread.sleep(1000);
+        client.transact(put("credits", 31, 1).setPart(first.getPartBuilder().setIsLast(true)).build());
+        book(32, 60, job);
+        first.getPartBuilder().setIsLast(false);
+        client.transact(put("debits", 61, 1).setPart(first.getPart()).build());
+        Thread.sleep(1000);
+        // It fails if the job has read that part.
+        job.stopWithSavepoint(true, path.toString(), SavepointFormatType.CANONICAL).exceptionally(e -> "")
+                .get();
+        var sums = new HashMap<String, String>();
+        var request = PullRequest.newBuilder().addStreams("debits_sum").addStreams("credits_sum");
+        try (var pull = client.pull(request.build())) {
+            for (var version = pull.next(); version != null; version = pull.next()) {
+                version.getRecordsList()
+                        .forEach(of -> sums.put(of.getStream(), of.getValue().toStringUtf8()));
+                assertEquals(sums.get("debits_sum"), sums.get("credits_sum"));
+            }
+        }
+    }
+
+    @Test
+    void aWindowOnARowsTimeClosesWithIdleSubtasks() throws Exception {
+        var flink = catalog();
+        flink.executeSql("CREATE TABLE clicks (t TIMESTAMP(3), y BYTES)");
+        for (String time : List.of("00:01", "00:02", "02:00")) {
+            commit(event("clicks", null, "{'t':'2026-01-01 00:" + time + "','y':'00ff'}"));
+        }
+        String declare = "CREATE TEMPORARY TABLE %s (t TIMESTAMP(3), y %s, WATERMARK FOR t AS t) WITH ("
+                + "'connector' = 'millrace', 'addresses' = '" + node.address()
+                + "', 'streams' = 'clicks' %s)";
+        flink.executeSql(declare.formatted("typed", "BYTES", ""));
+        flink.executeSql(
+                declare.formatted("plain", "BYTES", ", 'format' = 'json', 'scan.insert-only' = '*'"));
+        for (String table : List.of("typed", "plain")) {
+            var rows = flink.executeSql("SELECT y, COUNT(*) FROM TUMBLE(TABLE " + table
+                    + ", DESCRIPTOR(t), INTERVAL '1' MINUTE) GROUP BY y, window_start, window_end").collect();
+            assertEquals("+I[[0, -1], 2]", rows.next().toString());
+            rows.close();
+        }
+        flink.executeSql(declare.formatted("wrong", "DOUBLE", ""));
+        assertFails("column y of clicks would change", () -> discard(flink, "wrong"));
+    }
+
+    private static void book(int first, int last, JobClient job) throws Exception {
+        for (int key = first; key <= last; key++) {
+            client.transact(put("debits", key, 1).mergeFrom(put("credits", key, 1).build()).build());
+            while (key % 10 == 0 && !values("credits_sum").contains("{'k':0,'n':" + key + "}")) {
+                if (job.getJobStatus().get().isTerminalState()) {
+                    throw new AssertionError(job.getJobExecutionResult().get());
+                }
+                Thread.sleep(50);
+            }
+            Thread.sleep(20);
+        }
+    }
+
+    private static JobClient sums(TableEnvironment flink) {
+        String sum = "INSERT INTO %s_sum /*+ OPTIONS('sink.group' = 'sums') */ SELECT 0, SUM(n) FROM %<s";
+        return flink.createStatementSet().addInsertSql(sum.formatted("debits"))
+                .addInsertSql(sum.formatted("credits")).execute().getJobClient().orElseThrow();
+    }
+
+    private static TransactRequest.Builder put(String table, int key, int number) {
+        var row = Write.newBuilder().setTable(table).setKey(copyFromUtf8("[" + key + "]"))
+                .setValue(copyFromUtf8("{\"k\":%d,\"n\":%d}".formatted(key, number)));
+        return TransactRequest.newBuilder().addWrites(row);
+    }
+
+    private static void create(TableEnvironment flink, String... names) {
+        for (String name : names) {
+            flink.executeSql("CREATE TABLE " + name + " (k INT PRIMARY KEY NOT ENFORCED, n INT)");
+        }
+    }
+
+    private static TableEnvironment catalog(String... settings) {
+        var flink = flink(settings);
+        flink.executeSql("CREATE CATALOG c WITH ('type' = 'millrace', 'addresses' = '" + node.address()
+                + "')");
+        flink.useCatalog("c");
+        return flink;
+    }
+}
