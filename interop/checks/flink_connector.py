@@ -15,15 +15,15 @@ from pathlib import Path
 from typing import Any
 
 from interop.checks.flink import read_lines, split_transactions
-from interop.engines.flink import VERSION, FlinkJob
+from interop.engines.flink import VERSION, FlinkJob, connector_jar
 from interop.engines.job import CHUNKS_MAX
-from interop.harness import HANG_SECONDS, ROOT, SOURCE, Context, Server, expect, expect_same, wait_until
-from interop.install import slowly
+from interop.harness import HANG_SECONDS, SOURCE, Context, Server, expect, expect_same, wait_until
 
 TABLES = ("accounts", "tellers", "branches", "history")
 SOURCES = ("millrace", "kafka")
 PROGRESS = "flink/sinks"
-COMMIT_ID = re.compile(r"checkpoint \d+ [-0-9a-f]{36}")
+# A chunk's id, the length of its request, and the tag of a write or an append.
+COMMIT_ID = re.compile(r"\x00\$([-0-9a-f]{36})\x00\x00[\s\S]{2}[\x22\x7a]")
 PARALLELISM = (2, 3, 1)
 QUERY = """
 CREATE TABLE {0}_sums (name STRING PRIMARY KEY NOT ENFORCED, total BIGINT) WITH (
@@ -41,7 +41,7 @@ INSERT INTO {0}_sums SELECT name, SUM(amount) FROM (
 
 
 def check(context: Context) -> str:
-    jar = Path(slowly(ROOT / "scripts/java", "build").strip())
+    jar = connector_jar()
     job = Bank(context, jar, split_transactions(read_lines(context.options.capture[0])))
     job.survive_kills()
     resumed = job.feed_until(job.pause_before_commit)
@@ -123,7 +123,7 @@ class Bank(FlinkJob):
 
         def checkpointed() -> list[str]:
             # Small state is stored inside the metadata.
-            state = (self.last_checkpoint()[1] / "_metadata").read_text("latin-1")
+            state = (self.last_checkpoint()[1] / "_metadata").read_bytes().decode("latin-1")
             return sorted(set(COMMIT_ID.findall(state)) - self.committed())
 
         self.cluster.stop()

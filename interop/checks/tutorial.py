@@ -7,13 +7,11 @@ import shlex
 import time
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any
 
-from interop.engines.flink import FlinkJob
+from interop.engines.flink import FlinkJob, connector_jar
 from interop.engines.postgres import Postgres
 from interop.harness import ROOT, Context, Server, expect
-from interop.install import slowly
 
 PAGE = ROOT / "docs/src/guide/flink.md"
 # Stands for the cluster in the page's script.
@@ -43,7 +41,7 @@ def check(context: Context) -> str:
     say("2. Ingest them into public.customers and public.orders\n")
     job.ingest(context)
     say(f"3. Start the Flink job (the first run downloads Flink and builds the connector)\n\n{script}")
-    jar = Path(slowly(ROOT / "scripts/java", "build").strip())
+    jar = connector_jar()
     job.submit(context, script.replace(API, ";".join(job.cluster.api.values())), jar)
     expect(job.show_revenue() in page, f"step 3: {PAGE.name} shows another result")
     say(f"4. Change two tables in one transaction\n\n{changes}")
@@ -67,7 +65,8 @@ def check(context: Context) -> str:
 
 def rows(records: list[dict[str, Any]]) -> dict[str, Any]:
     last = {record["key"]: record for record in records}
-    return {key: json.loads(record["value"]) for key, record in last.items() if record["op"] == "put"}
+    values = (json.loads(record["value"]) for record in last.values() if record["op"] == "put")
+    return {row["country"]: row for row in values}
 
 
 def orders_added(records: list[dict[str, Any]], start: int) -> int:
@@ -75,9 +74,9 @@ def orders_added(records: list[dict[str, Any]], start: int) -> int:
     counts = {country: row["orders"] for country, row in rows(records[:start]).items()}
     before = sum(counts.values())
     for record in records[start:]:
-        count = json.loads(record["value"])["orders"]
-        expect(count > counts[record["key"]], f"{record} repeats an earlier result")
-        counts[record["key"]] = count
+        row = json.loads(record["value"])
+        expect(row["orders"] > counts[row["country"]], f"{record} repeats an earlier result")
+        counts[row["country"]] = row["orders"]
     return int(sum(counts.values()) - before)
 
 
@@ -90,10 +89,12 @@ class Shop(FlinkJob):
         options = ("--source", "shop", "--password-file", self.database.password_file)
         command = self.cluster.command("ingest", "postgres", self.database.url, *options)
         self.ingester = Server(context, context.directory / "ingester.log", *command)
-        # Flink fails on a stream that does not exist.
+        # The catalog has a table once its schema is committed, which its rows follow.
         self.ingester.wait_until(
             "both streams", lambda: self.cluster.cli("stream", "list").count("public.") == 2
         )
+        for name in ("public.customers", "public.orders"):
+            self.ingester.wait_until(name, partial(self.cluster.cli, "pull", name, "-o", "json"))
 
     def feed(self, chunk: int) -> None:
         self.database.sql(f"INSERT INTO orders (customer, amount) VALUES ({chunk % 3 + 1}, {chunk}.99)")
@@ -111,7 +112,7 @@ class Shop(FlinkJob):
     def show_revenue(self) -> str:
         self.wait("the sink's table", lambda: "revenue" in self.cluster.cli("stream", "list"), pause=1)
         self.wait("PostgreSQL's result in the table", self.caught_up, pause=1)
-        lines = (json.dumps(row, separators=(",", ":")) for _, row in sorted(rows(self.records()).items()))
+        lines = sorted(filter(None, {it["key"]: it.get("value") for it in self.records()}.values()))
         text = "".join(f"    {line}\n" for line in lines)
         say(f"The table revenue has the same rows as the query in PostgreSQL:\n\n{text}")
         return text

@@ -12,13 +12,18 @@ def old_binary(release: str) -> Path:
     """Shares its build directory with scripts/upgrade."""
     if prebuilt := os.environ.get("MILLRACE_OLD_BINARY"):
         return Path(prebuilt).resolve(strict=True)
+    tree = release_tree(release)
+    options = ("--locked", "-p", "millrace", "--bin", "millrace", "--target-dir", "target")
+    run("cargo", "build", *options, cwd=tree, seconds=INSTALL_SECONDS)
+    return tree / "target" / "debug" / "millrace"
+
+
+def release_tree(release: str) -> Path:
     commit = run("bash", "scripts/release-commit", release).strip()
     tree = ROOT / "target" / "upgrade" / commit
     tree.mkdir(parents=True, exist_ok=True)
     run("bash", "-o", "pipefail", "-c", 'git archive "$0" | tar -xf - -C "$1"', commit, tree)
-    options = ("--locked", "-p", "millrace", "--bin", "millrace", "--target-dir", "target")
-    run("cargo", "build", *options, cwd=tree, seconds=INSTALL_SECONDS)
-    return tree / "target" / "debug" / "millrace"
+    return tree
 
 
 def install_sdk() -> None:

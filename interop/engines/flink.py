@@ -5,8 +5,8 @@ from pathlib import Path
 
 from interop.engines.job import Job
 from interop.engines.jvm import LOGGER, compiled
-from interop.harness import HOST, Context, Server
-from interop.install import maven_jars
+from interop.harness import HOST, ROOT, Context, Server
+from interop.install import maven_jars, slowly
 
 VERSION = "2.2.1"
 CONNECTOR = "org.apache.flink:flink-sql-connector-kafka:5.0.0-2.2"
@@ -25,6 +25,15 @@ BOOTSTRAP = "localhost:9092"
 JOB_LOG = "-Dorg.slf4j.simpleLogger.log.org.apache.flink.runtime.executiongraph=info"
 
 
+def flink_jars(version: str = VERSION) -> Path:
+    modules = (f"org.apache.flink:flink-{module}:{version}" for module in MODULES)
+    return maven_jars(f"flink-{version}", *modules, *([CONNECTOR] if version == VERSION else []), LOGGER)
+
+
+def connector_jar(tree: Path = ROOT) -> Path:
+    return Path(slowly("bash", tree / "scripts/java", "build").strip())
+
+
 class FlinkJob(Job):
     ingester: Server
 
@@ -35,11 +44,10 @@ class FlinkJob(Job):
             shutil.copy(jar, directory / "lib")
         self.checkpoints, self.script = directory / "checkpoints", directory / "job.sql"
         self.script.write_text(script.replace(BOOTSTRAP, self.cluster.bootstrap))
-        modules = (f"org.apache.flink:flink-{module}:{VERSION}" for module in MODULES)
         self.engine = Server(
             context,
             directory / "flink.log",
-            *compiled("FlinkSql", maven_jars("flink", *modules, CONNECTOR, LOGGER), directory, JOB_LOG),
+            *compiled("FlinkSql", flink_jars(), directory, JOB_LOG),
             self.script,
             f"execution.checkpointing.dir=file://{self.checkpoints}",
             # With one, a listing could miss both the old checkpoint and the new.
