@@ -5,7 +5,9 @@ import static millrace.flink.MillraceOptions.SINK_GROUP;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static org.apache.flink.util.Preconditions.checkState;
 
+import java.util.HashSet;
 import java.util.List;
+import java.util.UUID;
 import millrace.client.Client;
 import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
@@ -32,7 +34,7 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
     private transient ListState<byte[]> state;
     private transient Counter tornCheckpoints;
     private transient boolean isFinished;
-    private boolean endsOnlyByDrain;
+    private final HashSet<UUID> scans = new HashSet<>();
     // The first checkpoint after the end of the input.
     private long lastCheckpoint = Long.MAX_VALUE;
 
@@ -42,9 +44,12 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
 
     /** Call it with the operator's input, while the job is built. */
     CommitOperator<I, O> after(DataStream<?> input) {
-        endsOnlyByDrain = input.getTransformation().getTransitivePredecessors().stream()
-                .anyMatch(step -> step instanceof SourceTransformation<?, ?, ?> source
-                        && source.getSource() instanceof PullSource pull && !pull.scan().isBounded());
+        for (var step : input.getTransformation().getTransitivePredecessors()) {
+            if (step instanceof SourceTransformation<?, ?, ?> source
+                    && source.getSource() instanceof PullSource pull) {
+                scans.add(pull.scan().id());
+            }
+        }
         return this;
     }
 
@@ -62,6 +67,9 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
                 .getListState(new ListStateDescriptor<>("commits", byte[].class));
         committer = new Committer(client, options);
         committer.recover(state.get());
+        if (!options.contains(SINK_GROUP)) {
+            Publication.publish(client, options, List.of(committer.backlog(0)), false);
+        }
         state.clear();
         tornCheckpoints = getMetricGroup().counter("unfinishedCheckpoints");
         getMetricGroup().gauge("pendingCommittables", committer::pendingCount);
@@ -92,7 +100,7 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
         // one.
         boolean isLast = checkpoint >= lastCheckpoint;
         boolean isWhole = reply.verdict() == JobCuts.Verdict.WHOLE;
-        checkState(isWhole || !isLast || !endsOnlyByDrain,
+        checkState(!isLast || reply.isOwnInputWhole(),
                 "the job was drained inside a source transaction or snapshot, so its last output is not "
                 + "committed: restore it from its last checkpoint");
         boolean isAlone = !options.contains(SINK_GROUP) || isLast && !isWhole;
@@ -122,6 +130,6 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
     private Rendezvous.Reply call(long checkpoint, Backlog backlog) throws Exception {
         String group = options.getOptional(SINK_GROUP).map(name -> "millrace group " + name)
                 .orElse("millrace sink " + options.get(SINK_NAME));
-        return Rendezvous.call(getRuntimeContext(), group, checkpoint, backlog);
+        return Rendezvous.call(getRuntimeContext(), group, checkpoint, scans, backlog);
     }
 }

@@ -3,11 +3,12 @@ package millrace.flink;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
-import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
+import java.util.Objects;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import millrace.flink.Events.Cut;
 import millrace.flink.Events.Fetched;
@@ -31,6 +32,7 @@ final class JobCuts {
 
     /** One source. Its fields belong to the lock of its JobCuts. */
     static final class Member {
+        private final UUID scan;
         private final boolean isBounded;
         private final int readerCount;
         private final Runnable onChange;
@@ -39,14 +41,12 @@ final class JobCuts {
         // Of a bounded scan; negative until it is known.
         private volatile long end;
 
-        Member(boolean isBounded, int readerCount, Runnable onChange) {
-            this.isBounded = isBounded;
+        Member(Scan scan, long end, int readerCount, Runnable onChange) {
+            this.scan = scan.id();
+            isBounded = scan.isBounded();
+            this.end = end;
             this.readerCount = readerCount;
             this.onChange = onChange;
-        }
-
-        void restoreEnd(long version) {
-            end = version;
         }
 
         long end() {
@@ -54,26 +54,30 @@ final class JobCuts {
         }
     }
 
+    private record Reader(UUID scan, int index) {}
+
     enum Verdict { WHOLE, TORN, UNKNOWN }
 
     /** The readers' reports of one checkpoint. */
     static final class Checkpoint {
         private final Map<Member, Horizon> horizons = new HashMap<>();
-        private final Map<List<?>, Cut> cuts = new HashMap<>();
+        private final Map<Reader, Cut> cuts = new HashMap<>();
+        private boolean isForgotten;
 
-        synchronized Verdict verdict() {
-            if (cuts.containsValue(null)) {
+        synchronized Verdict verdict(Set<UUID> scans) {
+            var found = cuts.keySet().stream().filter(of -> scans.contains(of.scan)).map(cuts::get).toList();
+            if (found.stream().anyMatch(Objects::isNull)) {
                 return Verdict.UNKNOWN;
             }
             var from = new HashMap<Long, Long>();
-            cuts.values().forEach(cut -> from.merge(cut.log(), cut.from(), Math::max));
-            boolean agree = cuts.values().stream().allMatch(cut -> from.get(cut.log()) <= cut.through());
-            return agree ? Verdict.WHOLE : Verdict.TORN;
+            found.forEach(cut -> from.merge(cut.log(), cut.from(), Math::max));
+            boolean agree = found.stream().allMatch(cut -> from.get(cut.log()) <= cut.through());
+            return agree && !isForgotten ? Verdict.WHOLE : Verdict.TORN;
         }
 
         /** Without a cut, it waits for one. */
         private synchronized void put(Member member, int reader, Cut cut) {
-            cuts.putIfAbsent(List.of(member, reader), cut);
+            cuts.putIfAbsent(new Reader(member.scan, reader), cut);
         }
     }
 
@@ -128,7 +132,7 @@ final class JobCuts {
         var found = checkpoints.get(id);
         if (found == null) {
             found = new Checkpoint();
-            found.cuts.put(List.of(), Cut.torn(id));
+            found.isForgotten = true;
         }
         return found;
     }
@@ -137,8 +141,11 @@ final class JobCuts {
         // A reader without streams reports the highest version, and no log.
         var own = member.fetched.values().stream().min(Comparator.comparingLong(Fetched::version));
         if (member.isBounded) {
-            own.ifPresent(proposal -> member.end = boundedEnds.computeIfAbsent(proposal.log(),
-                    log -> member.end < 0 ? proposal.version() : member.end));
+            if (own.isPresent()) {
+                long end = member.end < 0 ? own.get().version() : member.end;
+                boundedEnds.putIfAbsent(own.get().log(), end);
+                member.end = member.end < 0 ? boundedEnds.get(own.get().log()) : end;
+            }
             return own.isEmpty() ? Horizon.NONE : new Horizon(member.end, 0, false);
         }
         var all = members.stream().filter(each -> !each.isBounded).toList();

@@ -2,6 +2,7 @@ package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.google.gson.JsonObject;
 import java.io.IOException;
 import java.io.Serializable;
 import java.util.ArrayList;
@@ -50,12 +51,11 @@ final class JsonWithSchema implements Serializable {
 
     List<RowData> decode(DeserializationSchema<RowData> format, LogRecord record) throws IOException {
         var rows = new ArrayList<RowData>();
-        if (candidates.isEmpty()
-                || streams.computeIfAbsent(record.stream(), this::describe).types.isEmpty()) {
+        var json = candidates.isEmpty() ? null : parseIfDescribed(record);
+        if (json == null) {
             format.deserialize(record.value(), new ListCollector<>(rows));
             return rows;
         }
-        var json = JsonRows.parse(record, record.value());
         var values = new HashMap<Integer, Object>();
         candidates.forEach((name, wanted) -> {
             if (json.has(name) && json.get(name).isJsonPrimitive() && wanted.equals(typeOf(name, record))) {
@@ -72,6 +72,18 @@ final class JsonWithSchema implements Serializable {
     void close() {
         if (client != null) {
             client.close();
+        }
+    }
+
+    /** Returns null for a record that is left to the format. */
+    private JsonObject parseIfDescribed(LogRecord record) {
+        if (streams.computeIfAbsent(record.stream(), this::describe).types.isEmpty()) {
+            return null;
+        }
+        try {
+            return JsonRows.parse(record, record.value());
+        } catch (IllegalStateException notAnObject) {
+            return null;
         }
     }
 

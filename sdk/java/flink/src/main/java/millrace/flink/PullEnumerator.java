@@ -43,8 +43,7 @@ final class PullEnumerator implements SplitEnumerator<Position, Long> {
         this.context = context;
         this.scan = scan;
         job = Objects.requireNonNull(context.metricGroup().getAllVariables().get("<job_id>"), "the job's id");
-        member = new JobCuts.Member(scan.isBounded(), context.currentParallelism(), this::queueSend);
-        member.restoreEnd(end);
+        member = new JobCuts.Member(scan, end, context.currentParallelism(), this::queueSend);
         cuts = JobCuts.join(job, member);
     }
 

@@ -17,6 +17,7 @@ import org.apache.flink.api.connector.source.SourceEvent;
 import org.apache.flink.api.connector.source.SourceReader;
 import org.apache.flink.core.io.InputStatus;
 import org.apache.flink.metrics.groups.SourceReaderMetricGroup;
+import org.apache.flink.runtime.execution.SuppressRestartsException;
 
 /**
  * Emits the versions of its splits in order, up to the job's {@link JobCuts horizon}. Flink takes checkpoints
@@ -180,8 +181,12 @@ final class PullReader implements SourceReader<LogRecord, Position> {
     }
 
     private InputStatus finish() {
-        checkState(splits.stream().allMatch(Split::isWhole),
-                "the scan would end inside a transaction or snapshot of %s: run the job again", streams);
+        if (!splits.stream().allMatch(Split::isWhole)) {
+            var error = new IllegalStateException("the scan would end inside a transaction or snapshot of "
+                    + streams + ": run the job again, without its state");
+            // A restart would have the same end.
+            throw scan.sharesEnd() ? new SuppressRestartsException(error) : error;
+        }
         isFinished = true;
         enumerator.accept(new Finished());
         return InputStatus.END_OF_INPUT;

@@ -3,10 +3,13 @@ package millrace.flink;
 import java.io.IOException;
 import java.io.Serializable;
 import java.io.UncheckedIOException;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.NavigableMap;
+import java.util.Set;
 import java.util.TreeMap;
+import java.util.UUID;
 import org.apache.flink.api.common.functions.AggregateFunction;
 import org.apache.flink.streaming.api.operators.StreamingRuntimeContext;
 import org.apache.flink.util.InstantiationUtil;
@@ -17,18 +20,20 @@ import org.apache.flink.util.InstantiationUtil;
  *
  * <p>Flink uses the job's class loader only for the function, so that carries the request, and returns bytes.
  *
+ * @param scans those before the calling sink
  * @param backlog null to only ask
  */
-record Rendezvous(String job, long checkpoint, Backlog backlog)
+record Rendezvous(String job, long checkpoint, Set<UUID> scans, Backlog backlog)
         implements AggregateFunction<Object, NavigableMap<Long, Rendezvous.Round>, byte[]> {
     /** The backlogs are ordered by name. */
-    record Reply(JobCuts.Verdict verdict, List<Backlog> backlogs) implements Serializable {}
+    record Reply(JobCuts.Verdict verdict, boolean isOwnInputWhole, List<Backlog> backlogs)
+            implements Serializable {}
 
-    record Round(JobCuts.Checkpoint cuts, Map<String, Backlog> backlogs) {}
+    record Round(JobCuts.Checkpoint cuts, Set<UUID> scans, Map<String, Backlog> backlogs) {}
 
-    static Reply call(StreamingRuntimeContext task, String group, long checkpoint, Backlog backlog)
-            throws IOException, ClassNotFoundException {
-        var request = new Rendezvous(task.getJobInfo().getJobId().toString(), checkpoint, backlog);
+    static Reply call(StreamingRuntimeContext task, String group, long checkpoint, Set<UUID> scans,
+            Backlog backlog) throws IOException, ClassNotFoundException {
+        var request = new Rendezvous(task.getJobInfo().getJobId().toString(), checkpoint, scans, backlog);
         byte[] reply = task.getGlobalAggregateManager().updateGlobalAggregate(group, "", request);
         return InstantiationUtil.deserializeObject(reply, Rendezvous.class.getClassLoader());
     }
@@ -42,8 +47,10 @@ record Rendezvous(String job, long checkpoint, Backlog backlog)
     public NavigableMap<Long, Round> add(Object unused, NavigableMap<Long, Round> rounds) {
         if (backlog != null) {
             // Only now: after the checkpoint, a failover may have closed the enumerators.
-            rounds.computeIfAbsent(checkpoint, id -> new Round(JobCuts.find(job, id), new TreeMap<>()))
-                    .backlogs.put(backlog.sink(), backlog);
+            var round = rounds.computeIfAbsent(
+                    checkpoint, id -> new Round(JobCuts.find(job, id), new HashSet<>(), new TreeMap<>()));
+            round.scans.addAll(scans);
+            round.backlogs.put(backlog.sink(), backlog);
             rounds.headMap(checkpoint - JobCuts.CHECKPOINTS_MAX).clear();
         }
         return rounds;
@@ -52,10 +59,12 @@ record Rendezvous(String job, long checkpoint, Backlog backlog)
     @Override
     public byte[] getResult(NavigableMap<Long, Round> rounds) {
         var round = backlog == null ? rounds.get(checkpoint) : null;
+        var reply = round == null ? new Reply(JobCuts.Verdict.TORN, false, List.of())
+                : new Reply(round.cuts.verdict(round.scans),
+                        round.cuts.verdict(scans) == JobCuts.Verdict.WHOLE,
+                        List.copyOf(round.backlogs.values()));
         try {
-            return InstantiationUtil.serializeObject(round == null
-                    ? new Reply(JobCuts.Verdict.TORN, List.of())
-                    : new Reply(round.cuts.verdict(), List.copyOf(round.backlogs.values())));
+            return InstantiationUtil.serializeObject(reply);
         } catch (IOException error) {
             throw new UncheckedIOException(error);
         }

@@ -3,14 +3,16 @@ package millrace.flink;
 import static millrace.flink.MillraceOptions.BOUNDED;
 
 import java.io.Serializable;
+import java.util.UUID;
 import org.apache.flink.configuration.Configuration;
 
 /**
  * What one source reads.
  *
+ * @param id for the sinks after it, within one job graph
  * @param plan null unless the table is read by its schema
  */
-record Scan(Configuration options, TablePlan plan, Timestamps timestamps) implements Serializable {
+record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamps) implements Serializable {
     /** The source of the records' timestamps, and so of watermarks. */
     enum Timestamps {
         COMMIT_TIME,
@@ -21,7 +23,7 @@ record Scan(Configuration options, TablePlan plan, Timestamps timestamps) implem
     }
 
     Scan(Configuration options) {
-        this(options.clone(), null, Timestamps.COMMIT_TIME);
+        this(UUID.randomUUID(), options.clone(), null, Timestamps.COMMIT_TIME);
     }
 
     boolean isBounded() {

@@ -50,11 +50,13 @@ record TablePlan(long version, Map<String, DescribeStreamResponse> streams, List
 
     /** A dropped column would silently read as NULL, and one of another type could be misread. */
     void check(PullResponse response) {
-        for (var added : response.getAddedList()) {
-            checkState(added.getId() == streams.get(added.getName()).getStream().getId(),
-                    "%s was deleted and created again: start the job without its state", added.getName());
-        }
+        response.getAddedList().forEach(this::check);
         response.getSchemasList().forEach(change -> check(change.getStream(), change.getSchema()));
+    }
+
+    void check(millrace.v1.Stream found) {
+        checkState(found.getId() == streams.get(found.getName()).getStream().getId(),
+                "%s was deleted and created again: start the job without its state", found.getName());
     }
 
     void check(String stream, Schema now) {

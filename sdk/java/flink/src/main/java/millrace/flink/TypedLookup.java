@@ -46,7 +46,10 @@ public final class TypedLookup extends LookupFunction {
         this.plan = plan.reading(type.getFieldNames());
         this.columns = columns;
         decoder = new RowDecoder(type);
-        prefix = RowEncoder.keys(keyType, schema, count);
+        // The table's limits may be raised while the job runs.
+        var unlimited = schema.toBuilder();
+        unlimited.getColumnsBuilderList().forEach(of -> of.setType(of.getType().split("\\(")[0]));
+        prefix = RowEncoder.keys(keyType, unlimited.build(), count);
         wanted = new RowData.FieldGetter[columns.length];
         Arrays.setAll(wanted, i -> RowData.createFieldGetter(keyType.getTypeAt(i).copy(true), i));
     }
@@ -99,6 +102,7 @@ public final class TypedLookup extends LookupFunction {
 
     private boolean isFinished(String table) {
         var found = client.describeStream(table);
+        plan.check(found.getStream());
         plan.check(table, found.getSchema());
         return found.getUnfinishedWritersCount() == 0;
     }

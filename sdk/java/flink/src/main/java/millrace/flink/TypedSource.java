@@ -2,7 +2,6 @@ package millrace.flink;
 
 import static millrace.flink.MillraceOptions.ACCEPT_PARTIAL;
 import static millrace.flink.MillraceOptions.BOUNDED;
-import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.INSERT_ONLY;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkArgument;
@@ -10,6 +9,7 @@ import static org.apache.flink.util.Preconditions.checkArgument;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
 import org.apache.flink.api.common.functions.OpenContext;
 import org.apache.flink.api.common.functions.RichFlatMapFunction;
@@ -135,7 +135,8 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
     private DataStream<LogRecord> pull(StreamExecutionEnvironment flink, RowDecoder decoder) {
         var timestamps = isBatch ? Scan.Timestamps.OFFSET
                 : watermarks == null ? Scan.Timestamps.COMMIT_TIME : Scan.Timestamps.ROW;
-        var source = new PullSource(new Scan(options, plan.reading(rowType().getFieldNames()), timestamps));
+        var source = new PullSource(
+                new Scan(UUID.randomUUID(), options, plan.reading(rowType().getFieldNames()), timestamps));
         var strategy = timestamps == Scan.Timestamps.ROW
                 ? new RowWatermarks(watermarks, decoder) : WatermarkStrategy.<LogRecord>noWatermarks();
         // The readers of a batch job need not run at the same time.
@@ -161,8 +162,7 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
 
     /** Flink's own ids change when a job gains a table. Its planner merges the scans with equal options. */
     private <T> DataStream<T> identify(SingleOutputStreamOperator<T> operator, String role) {
-        String uid = String.join("-", "millrace", role, name, options.get(CONSUMER, ""));
-        return options.get(BOUNDED) && !options.contains(CONSUMER) ? operator : operator.uid(uid);
+        return isBatch ? operator : operator.uid("millrace-" + role + "-" + name);
     }
 
     private boolean isInsertOnly() {
