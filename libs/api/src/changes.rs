@@ -87,8 +87,8 @@ impl<'a> Changes<'a> {
         Ok(Self { part: Some(part), ..self })
     }
 
-    /// Clients find their own writes by a key's text. With two spellings of one key, they may have read a stale
-    /// row or reordered their writes.
+    /// Clients find their own writes by a key's text. With two spellings of one key, they may have read a
+    /// stale row or reordered their writes.
     pub(crate) async fn check_spellings(
         &self,
         gateway: &Gateway,

@@ -1,3 +1,5 @@
+//! Types, rows and the order of keys.
+
 use proptest::prelude::*;
 
 use super::*;
