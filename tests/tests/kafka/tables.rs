@@ -159,6 +159,10 @@ fn a_typed_table_takes_only_its_rows_in_each_mode() {
         assert_eq!(wrong, Err(Kafka::InvalidRecord.code()), "{mode:?}");
         producer.write(mode, Record::put("[ 1 ]", r#"{"k":1}"#)).unwrap();
     }
+    node.cli(&["stream", "create", "events", "--columns", "k int"]);
+    let topics = vec![message!(CreatePartitionsTopic { name: string("events"), count: 2 })];
+    let grown = producer.wire.call(&message!(CreatePartitionsRequest { topics }));
+    assert_eq!(grown.results[0].error_code, Kafka::PolicyViolation.code());
     let keys = producer.wire.read_all("t").into_iter().map(|(_, record)| record.key);
     assert_eq!(Vec::from_iter(keys), ["[1]"; MODES.len()]);
     assert_eq!(node.cli(&["table", "get", "t", "[1]"]).one_json()["value"], r#"{"k":1}"#);

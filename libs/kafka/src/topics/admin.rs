@@ -295,6 +295,8 @@ fn grow(
     let topic = state.topic(&request.name)?;
     if state.is_table(topic.id) {
         return fail(Kafka::PolicyViolation, "a table has exactly one partition");
+    } else if state.catalog.schema(topic.id).is_some_and(|schema| schema.is_typed) {
+        return fail(Kafka::PolicyViolation, "a typed stream has exactly one partition");
     }
     let added = create_streams(
         state,
