@@ -49,6 +49,7 @@ def check(context: Context) -> str:
         return bool(json.loads(node.cli("stream", "describe", "twin", "-o", "json"))["next_offset"] >= count)
 
     wait_until("the copy", is_copied, pause=2, seconds=INSTALL_SECONDS)
+    flink.cancel(job)
     read_seconds("twin" + AS_EVENTS)
     return (
         f"{count:,} rows copied; reading a row takes {ours / count * 1e6:.2f} µs of CPU, "

@@ -1,19 +1,21 @@
 """Debezium's JDBC sink on Connect rebuilds a table from `millrace ingest --format debezium-schema`."""
 
-from interop.checks.debezium import VERSION
+import shutil
+
 from interop.connect import Worker
 from interop.engines.postgres import USER, Postgres
 from interop.harness import HOST, Context, expect
 from interop.install import maven_jars
 from interop.millrace import Millrace
 
+VERSION = "3.5.0.Final"
 STEPS = (
     r"""INSERT INTO items SELECT i, i / 8.0, 0.1, true, 'é"', '\x00ff', now(), now(), '{"a": 1}', i
         FROM generate_series(1, 100) i""",
     "INSERT INTO items (id, ratio) VALUES (0, 'NaN'); UPDATE items SET id = -id, price = 1e20 WHERE id > 90",
     "DELETE FROM items WHERE id % 2 = 1",
-    "ALTER TABLE twin ADD added int; ALTER TABLE items ADD added int DEFAULT 7; UPDATE items SET added = 8 "
-    "WHERE id = 2",
+    "ALTER TABLE twin ADD added bytea; ALTER TABLE items ADD added bytea DEFAULT 'a'; "
+    "UPDATE items SET added = 'b' WHERE id = 2",
 )
 
 
@@ -28,10 +30,13 @@ def check(context: Context) -> str:
         CREATE TABLE twin (LIKE items INCLUDING ALL)"""
     )
     jars = maven_jars("debezium-jdbc", f"io.debezium:debezium-connector-jdbc:{VERSION}")
+    plugins = context.subdirectory("plugins")
+    # A second copy of Jackson would clash with the worker's.
+    shutil.copytree(jars, plugins / "jdbc", ignore=shutil.ignore_patterns("jackson-*"))
     converters = dict.fromkeys(
         ("key.converter", "value.converter"), "org.apache.kafka.connect.json.JsonConverter"
     )
-    worker = Worker(context, node.bootstrap, {"plugin.path": jars.parent, **converters})
+    worker = Worker(context, node.bootstrap, {"plugin.path": plugins, **converters})
     sink = {
         "topics": "public.items",
         "connection.url": f"jdbc:postgresql://{HOST}:{database.port}/postgres?stringtype=unspecified",

@@ -114,15 +114,18 @@ class FlinkCluster:
 
     def stop(self, job: str) -> dict[str, object]:
         """Takes a savepoint, and returns the setting that restores it."""
-        request = self.rest(f"jobs/{job}/stop", targetDirectory=f"file://{self.directory}/savepoints")
+        request = self.rest(f"jobs/{job}/stop", "POST", targetDirectory=f"file://{self.directory}/savepoints")
         path = f"jobs/{job}/savepoints/{request['request-id']}"
         outcome = wait_until("the savepoint", lambda: self.rest(path).get("operation"), pause=0.2)
         expect("location" in outcome, f"no savepoint: {outcome}")
         return {"execution.state-recovery.path": outcome["location"]}
 
-    def rest(self, path: str, **body: object) -> Any:
+    def cancel(self, job: str) -> None:
+        self.rest(f"jobs/{job}", "PATCH")
+
+    def rest(self, path: str, method: str = "GET", **body: object) -> Any:
         with closing(HTTPConnection(HOST, self.port, timeout=HANG_SECONDS)) as http:
-            http.request("POST" if body else "GET", f"/{path}", json.dumps(body) if body else None)
+            http.request(method, f"/{path}", json.dumps(body) if body else None)
             return json.load(http.getresponse())
 
 

@@ -13,7 +13,7 @@ use common::{Code, Refusal};
 
 use crate::ingester::{Ingester, PIPELINE_MAX};
 use crate::position::Position;
-use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, transient};
+use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, client_code, transient};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -127,7 +127,14 @@ impl<'a, F: FnMut(Duration)> Pipeline<'a, F> {
 
     async fn resubmit(&mut self) -> Result<()> {
         let before = self.ingester.stored().clone();
-        self.ingester.reclaim().await?;
+        // A claim is a commit too, so it waits for room like the others.
+        while let Err(error) = self.ingester.reclaim().await {
+            if client_code(&error) != Some(Code::DiskFull) {
+                return Err(error);
+            }
+            tracing::warn!("waiting for disk space: {error}");
+            tokio::time::sleep(RETRY_DELAY * ATTEMPTS_MAX).await;
+        }
         let stored = self.ingester.stored();
         match self.pending.iter().position(|pending| pending.position == *stored) {
             Some(index) => self.acknowledge(index + 1),

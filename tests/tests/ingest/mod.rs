@@ -2,7 +2,7 @@
 
 mod databases;
 mod dialects;
-mod harness;
+pub(crate) mod harness;
 mod import;
 mod keys;
 mod live;

@@ -9,6 +9,8 @@ use tests::{
     Inside, Network, Node, SMALL_FILES, binary, inside, millrace, millrace_with_stdin, wait_until,
 };
 
+use crate::ingest::harness::capture;
+
 #[test]
 fn a_blocked_stderr_drops_lines_and_counts_them() {
     let directory = tempfile::tempdir().unwrap();
@@ -52,6 +54,32 @@ fn a_node_starts_on_a_full_file_system_after_a_kill_and_after_a_stop() {
     node.stop();
     mount.fill();
     assert_eq!(Node::start(&mount.0, &options).cli(&["pull", "s"]).json().len(), 1);
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn an_ingester_waits_while_the_file_system_is_full() {
+    if inside() == Inside::Done {
+        return;
+    }
+    let (_network, directory) = (Network::new(0), tempfile::tempdir().unwrap());
+    let mount = Mount::new(directory.path(), &["-t", "tmpfs", "-o", "size=64m", "small"]);
+    let node = Node::start(&mount.0, &[SMALL_FILES, &["--reserve-free-bytes", "4000000"]].concat());
+    let mut ingest = Command::new(binary());
+    ingest.args(["ingest", "wal2json", "-", "--dir"]).arg(&mount.0);
+    let mut ingester = Killed(ingest.stdin(Stdio::piped()).spawn().unwrap());
+    let mut input = ingester.0.stdin.take().unwrap();
+    input.write_all(capture([1]).as_bytes()).unwrap();
+    wait_until(|| node.cli(&["stream", "list"]).json().iter().any(|of| of["name"] == "public.t"));
+    mount.fill();
+    let rows = capture(2..=200).replace(r#""n""#, &format!("{:?}", "n".repeat(100_000)));
+    std::thread::spawn(move || input.write_all(rows.as_bytes()));
+    wait_until(|| node.stderr().contains("disk_full"));
+    // Longer than the retries of one request.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    fs::remove_file(mount.0.join("other")).unwrap();
+    assert!(ingester.0.wait().unwrap().success());
+    assert_eq!(node.cli(&["stream", "describe", "public.t"]).one_json()["next_offset"], 200);
 }
 
 #[test]

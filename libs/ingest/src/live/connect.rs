@@ -1,11 +1,13 @@
 //! Wraps Debezium's keys and envelopes with their schemas, for Kafka Connect's JSON converter.
 //!
-//! The converter drops a member that its schema lacks, and reads a string as the number 0. A row may be ahead
-//! of its table's schema, so each value decides its own type, and the table's schema only refines that.
+//! The converter drops a member that its schema lacks, and reads a string as the number 0. An old row may
+//! predate its table's schema, so each value decides its own type, and that schema only refines it.
 
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use common::schema::{DataType, Schema};
 use serde_json::value::RawValue;
@@ -117,9 +119,11 @@ fn wrap(payload: &[u8], write_schema: impl FnOnce(&mut Json) -> Result<()>) -> R
 fn write_type(column: Option<&DataType>, json: &str, out: &mut Json) {
     use DataType::{Bigint, Boolean, Decimal, Double, Integer, Real, Smallint};
     let name = match (column, json.as_bytes()) {
-        // A domain over bytea has PostgreSQL's text.
-        (_, [b'"', b'\\', ..]) => "string",
-        (Some(DataType::Bytes), [b'"' | b'n', ..]) => "bytes",
+        // A domain over bytea has PostgreSQL's text, and an old row may have had any.
+        (Some(DataType::Bytes), [b'"', text @ .., _]) if BASE64_STANDARD.decode(text).is_ok() => {
+            "bytes"
+        }
+        (Some(DataType::Bytes), b"null") => "bytes",
         (_, [b'"', ..]) => "string",
         (_, b"true" | b"false") | (Some(Boolean), b"null") => "boolean",
         (Some(Real | Double), _) => "double",

@@ -152,7 +152,7 @@ pub(super) struct Origin {
 pub(super) struct Table {
     pub(super) name: TableName,
     pub(super) definition: Definition,
-    /// With the types of its schema. None is NOT NULL, because the database's log does not show when that ends.
+    /// With the types of its schema. None is NOT NULL: the database's log does not show when that ends.
     pub(super) columns: Vec<common::schema::Column>,
     /// Why it cannot be captured, with the remedy.
     pub(super) blocker: Option<String>,

@@ -118,6 +118,10 @@ impl<D: Database> Session<'_, '_, D> {
                     sink.set_state(&table, TableState::Synced(definition.unverified()));
                 }
             }
+            // Only the schema tells bytes from text.
+            Event::Altered(table) if self.options.embeds_schemas && sink.is_synced(&table) => {
+                sink.require_snapshot(&table, "its columns changed");
+            }
             Event::Altered(table) => {
                 if let Some(TableState::Synced(definition)) = sink.tables().get(&table) {
                     sink.set_state(&table, TableState::altered(definition));

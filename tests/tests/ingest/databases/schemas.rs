@@ -58,7 +58,7 @@ fn embedded_schemas_survive_a_migration(rig: &mut Rig) {
     rig.once(&[]);
     rig.sql("ALTER TABLE t ADD added int DEFAULT 7");
     rig.sql("UPDATE t SET n = 1 WHERE id = 0");
-    assert_eq!(rig.once(&[]), [1, 1]);
+    assert_eq!(rig.once(&[]), [2, 0]);
     assert_eq!(rig.once(&["--resnapshot"]), [0, 0]);
     let records = rig.records("t");
     assert_eq!(BTreeSet::from_iter(records.iter().map(|of| &of.key)).len(), 2);
