@@ -210,6 +210,7 @@ impl Failure {
             | Code::BadName
             | Code::Malformed
             | Code::LimitExceeded
+            | Code::SchemaMismatch
             | Code::SystemStream => StatusCode::BAD_REQUEST,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
