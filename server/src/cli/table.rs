@@ -101,7 +101,7 @@ pub(crate) struct Source {
 pub(crate) struct ScanArgs {
     #[command(flatten)]
     source: Source,
-    /// Only keys that start with this; in a typed table, with these values, as in [7].
+    /// Only keys that start with this; in a typed table, with these values, as in `[7]`.
     #[arg(long, conflicts_with_all = ["from", "to"])]
     prefix: Option<OsString>,
     /// First key, inclusive.
