@@ -120,8 +120,9 @@ impl Gateway {
         };
         let streams = self.db.find_readable(&request.streams).await?;
         // Other pulls would have to read the catalog in vain.
-        let annotates =
-            request.prefix.is_some() || streams.iter().any(|of| of.known_schema().is_some());
+        let annotates = request.annotate
+            || request.prefix.is_some()
+            || streams.iter().any(|of| of.known_schema().is_some());
         let options = if annotates { options.annotate() } else { options };
         let (subscription, starts) =
             self.db.subscribe_read_only(consumer, &Vec::from_iter(&streams), options).await?;

@@ -1534,8 +1534,10 @@ type PullRequest struct {
 	ContinueAfterDeletions bool `protobuf:"varint,10,opt,name=continue_after_deletions,json=continueAfterDeletions,proto3" json:"continue_after_deletions,omitempty"`
 	// Delivers only the records with this key, or only those whose keys start with this. A table's
 	// truncation is always delivered.
-	Key           []byte `protobuf:"bytes,11,opt,name=key,proto3,oneof" json:"key,omitempty"`
-	KeyPrefix     []byte `protobuf:"bytes,12,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
+	Key       []byte `protobuf:"bytes,11,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	KeyPrefix []byte `protobuf:"bytes,12,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
+	// Sets `schemas` and `unfinished` even if no stream has a schema when the pull begins.
+	Annotate      bool `protobuf:"varint,13,opt,name=annotate,proto3" json:"annotate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1652,6 +1654,13 @@ func (x *PullRequest) GetKeyPrefix() []byte {
 		return x.KeyPrefix
 	}
 	return nil
+}
+
+func (x *PullRequest) GetAnnotate() bool {
+	if x != nil {
+		return x.Annotate
+	}
+	return false
 }
 
 // One version, or a part of it. The first response has no records: it gives the start and the streams.
@@ -3064,7 +3073,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xda\x03\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xf6\x03\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -3079,7 +3088,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	" \x01(\bR\x16continueAfterDeletions\x12\x15\n" +
 	"\x03key\x18\v \x01(\fH\x03R\x03key\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01B\t\n" +
+	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01\x12\x1a\n" +
+	"\bannotate\x18\r \x01(\bR\bannotateB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_msB\x06\n" +

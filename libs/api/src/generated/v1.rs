@@ -408,6 +408,8 @@ pub struct PullRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub key_prefix: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "13")]
+    pub annotate: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
