@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
 use client::{Error, Pulled, RecordRun};
-use common::catalog::{Catalog, Fork, Kind};
+use common::catalog::{Fork, Kind};
 use common::internal::Selector;
 use common::{Code, StreamId, Version};
 use futures_channel::mpsc;
@@ -154,12 +154,13 @@ impl Follower<'_> {
     /// Fails unless the table exists.
     async fn read_history(&self) -> Result<HistoryId, Error> {
         let (session, id) = (self.shared.db.session(), self.id);
-        let read = move |catalog: &Catalog| {
-            let forks = catalog.forks().map(|fork| Fork::new(fork.restored, fork.version));
-            (catalog.kind(id) == Some(Kind::Table)).then(|| Vec::from_iter(forks))
-        };
+        let catalog = session.look_up(vec![Selector::Id(id)]).await?;
+        if catalog.kind(id) != Some(Kind::Table) {
+            return Err(self.unknown());
+        }
+        self.table.borrow_mut().is_typed = catalog.key_schema(id).is_some();
         let forks =
-            read(&session.look_up(vec![Selector::Id(id)]).await?).ok_or_else(|| self.unknown())?;
+            Vec::from_iter(catalog.forks().map(|fork| Fork::new(fork.restored, fork.version)));
         let fork = forks.last().map_or(0, |fork| fork.version.0);
         self.table.borrow_mut().forks = forks;
         Ok([session.log_id().await?.ok_or_else(|| self.unknown())?, fork])

@@ -28,6 +28,7 @@ pub(crate) struct Table {
     /// Below this version it is still catching up.
     pub(crate) loading_through: Version,
     pub(crate) priority_stream: Option<StreamId>,
+    pub(crate) is_typed: bool,
     pub(crate) forks: Vec<Fork>,
     /// Why the table cannot be served.
     pub(crate) failure: Option<Error>,
@@ -46,6 +47,7 @@ impl Table {
             through: Version::ZERO,
             loading_through: Version::ZERO,
             priority_stream: None,
+            is_typed: false,
             forks: Vec::new(),
             failure: None,
             damage: None,
@@ -97,6 +99,14 @@ impl Table {
             self.forks.iter().try_for_each(|fork| fork.check_position(read.version))
         {
             return Some(Err(refusal.into()));
+        }
+        // No stored key starts like JSON, so the client would silently find no row.
+        if self.is_typed
+            && read.query.end.iter().chain([&read.query.begin]).any(|key| key.starts_with(b"["))
+        {
+            let detail =
+                "this client cannot read a typed table by key; use the API or a current SDK";
+            return Some(Err(Error::new(Code::Malformed, detail)));
         }
         match rows.read(&read.query, read.version) {
             // Partial puts can make a row grow beyond any record.

@@ -122,6 +122,17 @@ fn deletion_needs_new_servers_and_keeps_old_clients_working() {
 
 #[test]
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
+fn an_old_client_is_refused_a_typed_table() {
+    let nodes = &mut Deployment::new(1);
+    nodes.start_all().unwrap();
+    nodes.cli(&["table", "create", "t", "--columns", "k int primary key"]).unwrap();
+    nodes.cli(&["table", "put", "t", "[1]", r#"{"k":1}"#]).unwrap();
+    nodes.client = old_binary();
+    assert_error(pull(nodes, "t", 0).map(drop), "upgrade this client");
+}
+
+#[test]
+#[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn time_slices_are_exact_on_old_servers_and_on_their_segments() {
     let nodes = &mut Deployment::new(1);
     nodes.server = old_binary();

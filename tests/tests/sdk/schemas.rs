@@ -1,5 +1,6 @@
 //! Typed tables, and annotated pulls.
 
+use common::message::{ReadRows, RowQuery};
 use millrace_client::PullOptions;
 use serde_json::json;
 
@@ -26,6 +27,12 @@ fn keys_sort_by_value_and_rows_must_fit_after_compaction_and_a_restart() {
             db.run(async |tx| tx.put(&table, "[1]", r#"{"k":1,"n":40000}"#)).await.unwrap_err();
         assert_eq!(error.code(), Code::SchemaMismatch);
         assert!(error.to_string().contains(r#"column "n""#), "{error}");
+        let read = ReadRows::new(
+            table.stream().id(),
+            db.latest_version().await.unwrap(),
+            RowQuery::key(b"[9]"),
+        );
+        assert_eq!(db.session().read_rows(read).await.unwrap_err().code(), Code::Malformed);
         let narrower = "k decimal primary key".parse().unwrap();
         assert_eq!(code(db.set_schema(table.stream(), &narrower).await), Code::SchemaMismatch);
     });

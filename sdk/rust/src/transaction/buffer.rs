@@ -109,15 +109,18 @@ impl Buffer {
     }
 
     pub(super) fn read(&mut self, table: &Stream, range: ReadRange, row_count: usize) {
+        let shown = |key| table.shown_key(key);
         let (id, table) = (table.id, table.name.clone());
         let (range, name) = match range {
-            ReadRange::Key(key) => {
-                (ConflictRange::point(conflict_key(id, &key)), Conflict::Key { table, key })
-            }
+            ReadRange::Key(key) => (
+                ConflictRange::point(conflict_key(id, &key)),
+                Conflict::Key { table, key: shown(key) },
+            ),
             ReadRange::Between(begin, Some(end)) if end <= begin => return,
-            ReadRange::Between(begin, end) => {
-                (conflict_range(id, &begin, end.as_deref()), Conflict::Range { table, begin, end })
-            }
+            ReadRange::Between(begin, end) => (
+                conflict_range(id, &begin, end.as_deref()),
+                Conflict::Range { table, begin: shown(begin), end: end.map(shown) },
+            ),
         };
         self.reads.insert(range, Read { name, row_count });
     }

@@ -181,6 +181,21 @@ impl Shell {
             let refusal = Refusal::new(Code::Overloaded, "the node is stopping");
             envelope.message = common::transaction::refused(request, &refusal).into();
         }
+        // It would load the rows under their stored keys, and silently find none by its own.
+        if let Message::Pull(pull) = &envelope.message
+            && known.is_client
+            && known.protocol < wire::SCHEMA_PROTOCOL
+            && let Some(replica) = node::internal::catalog(self.machine.node())
+            && let Some(id) =
+                pull.streams.iter().find(|id| replica.catalog.key_schema(**id).is_some())
+        {
+            let why = format!("{id} is a typed table; upgrade this client to read it");
+            return self.peers.refuse(
+                envelope.from,
+                pull.request,
+                Refusal::new(Code::Malformed, why),
+            );
+        }
         if let Message::ReadRows(read) = &envelope.message {
             if let Err(refusal) = self.services.tables.submit(envelope.from, read) {
                 self.peers.refuse(envelope.from, read.request, refusal);
