@@ -16,7 +16,9 @@ const RESERVED_MAX: u64 = 1 << 20;
 pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
     let Ok(records) = decode_block(body) else { return false };
     let fits = |entry: Entry| {
-        catalog.check_unused(&entry).is_ok()
+        // In place of a lost creation, a mark would restore a typed table's name without its schema.
+        let is_mark = entry.properties.as_ref().is_some_and(|of| of.schema.is_none());
+        (!is_mark && catalog.check_unused(&entry).is_ok())
             || (!entry.is_creation() && catalog.check(&entry).is_ok())
     };
     let mut alone = Catalog::default();
@@ -64,6 +66,17 @@ pub(super) fn definition(name: &str, stream: StreamId) -> Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mark_does_not_replace_a_lost_creation() {
+        let (mut catalog, id) = (Catalog::default(), StreamId(16));
+        catalog.apply(&definition("t", id)).unwrap();
+        let schema = "k int".parse().unwrap();
+        catalog.apply(&catalog.property_change(id, Some(&schema), None).unwrap()).unwrap();
+        let mark = catalog.property_change(id, None, Some(("w", true))).unwrap().to_block();
+        assert!(apply(&mut catalog, &mark));
+        assert!(!apply(&mut Catalog::default(), &mark));
+    }
 
     #[test]
     fn a_deleted_stream_stays_deleted_and_keeps_its_key() {
