@@ -39,6 +39,8 @@ public final class Transaction {
     // Two spellings of a typed key are one row.
     private final Collection<Write> inOrder = new LinkedHashSet<>();
     private boolean hasRead;
+    // Only Commit checks that each key has one spelling.
+    private boolean hasReadOwnWrite;
     private boolean hasEnded;
 
     Transaction(Nodes nodes, Retries retries, String retryToken) {
@@ -50,6 +52,7 @@ public final class Transaction {
     public Optional<ByteString> get(String table, ByteString key) {
         var own = writesOf(table).get(key);
         if (own != null) {
+            hasReadOwnWrite |= key.toStringUtf8().stripLeading().startsWith("[");
             return own.getDelete() ? Optional.empty() : Optional.of(own.getValue());
         }
         var result = read(Query.newBuilder().setTable(table).setKey(key));
@@ -144,7 +147,7 @@ public final class Transaction {
         }
         String id = UUID.randomUUID().toString();
         WriteResponse response;
-        if (hasRead) {
+        if (hasRead || hasReadOwnWrite) {
             response = nodes.write(MillraceGrpc.getCommitMethod(), commit.setRequestId(id).build(), retries);
         } else {
             var blind = TransactRequest.newBuilder().setRequestId(id)

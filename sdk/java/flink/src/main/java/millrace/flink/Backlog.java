@@ -14,7 +14,7 @@ import millrace.client.Transaction;
 record Backlog(String table, String sink, String committedId, List<Chunk> chunks) implements Serializable {
     /** How many chunks the sink's progress row shows as committed. */
     int countCommitted(String storedId) {
-        int count = chunks.stream().map(Chunk::id).toList().indexOf(storedId) + 1;
+        int count = countThrough(storedId);
         checkState(count > 0 || storedId.equals(committedId),
                 "sink.name (%s) has the progress \"%s\" in %s, but this job expects \"%s\": another job "
                 + "has used the name, the job's state is not its latest, or the row was changed. Restore "
@@ -26,7 +26,7 @@ record Backlog(String table, String sink, String committedId, List<Chunk> chunks
 
     /** The part that an interrupted publication had. */
     Backlog through(String id) {
-        int count = chunks.stream().map(Chunk::id).toList().indexOf(id) + 1;
+        int count = countThrough(id);
         checkState(count > 0 || id.equals(committedId),
                 "another job has committed a part of its output: restore it, or delete the row %s of %s "
                 + "and run millrace stream finish", marksKey(), table);
@@ -43,5 +43,9 @@ record Backlog(String table, String sink, String committedId, List<Chunk> chunks
 
     String readStoredId(Transaction transaction) {
         return transaction.get(table, sink).orElse("");
+    }
+
+    private int countThrough(String id) {
+        return chunks.stream().map(Chunk::id).toList().indexOf(id) + 1;
     }
 }

@@ -11,6 +11,7 @@ import org.apache.flink.table.api.ValidationException;
 import org.apache.flink.table.types.DataType;
 import org.apache.flink.table.types.logical.DecimalType;
 import org.apache.flink.table.types.logical.LogicalType;
+import org.apache.flink.table.types.logical.LogicalTypeFamily;
 import org.apache.flink.table.types.logical.RowType;
 
 /** Translates between the types of schemas and Flink's. */
@@ -82,6 +83,10 @@ final class ColumnTypes {
             case BINARY, VARBINARY -> family.equals("bytes");
             default -> true;
         };
+    }
+
+    static boolean isTruncating(LogicalType type) {
+        return type.is(LogicalTypeFamily.TIMESTAMP) && getPrecision(type) < 6;
     }
 
     /** The numbers in a type's parentheses. */

@@ -18,11 +18,10 @@ import org.apache.flink.runtime.state.StateSnapshotContext;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
 import org.apache.flink.streaming.api.operators.OneInputStreamOperator;
-import org.apache.flink.streaming.api.transformations.SourceTransformation;
 
 /** A sink's single committing task. It commits at each completed checkpoint that has whole transactions. */
-abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements OneInputStreamOperator<I,
-        O> {
+abstract class CommitOperator<I, O> extends AbstractStreamOperator<O>
+        implements OneInputStreamOperator<I, O> {
     private static final long serialVersionUID = 1;
     // The readers' reports reach the JobManager before the checkpoint completes, but on other threads.
     private static final int VERDICT_ATTEMPTS_MAX = 200;
@@ -44,12 +43,15 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
 
     /** Call it with the operator's input, while the job is built. */
     CommitOperator<I, O> after(DataStream<?> input) {
-        for (var step : input.getTransformation().getTransitivePredecessors()) {
-            if (step instanceof SourceTransformation<?, ?, ?> source
-                    && source.getSource() instanceof PullSource pull) {
-                scans.add(pull.scan().id());
-            }
-        }
+        var all = Scan.before(input.getTransformation());
+        // A sink must commit when its input ends, whether or not the others can.
+        checkState(!options.contains(SINK_GROUP) || all.isEmpty() || !all.stream().allMatch(Scan::isBounded),
+                "a sink that reads only bounded scans cannot be in a group: set its sink.group to ''");
+        // Its reader ends before it learns whether the sink holds its rows.
+        checkState(all.size() == 1 || all.stream()
+                .noneMatch(scan -> scan.sharesEnd() && scan.options().contains(MillraceOptions.CONSUMER)),
+                "a bounded scan beside other scans cannot have cursors: set its scan.consumer to ''");
+        all.forEach(scan -> scans.add(scan.id()));
         return this;
     }
 
@@ -96,8 +98,7 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O> implements
             Thread.sleep(VERDICT_PAUSE_MS);
             reply = call(checkpoint, null);
         }
-        // This task's state ends with its last checkpoint, so it cannot leave that to another or to a later
-        // one.
+        // This task's state ends with its last checkpoint, so it cannot leave that for later.
         boolean isLast = checkpoint >= lastCheckpoint;
         boolean isWhole = reply.verdict() == JobCuts.Verdict.WHOLE;
         checkState(!isLast || reply.isOwnInputWhole(),

@@ -36,9 +36,13 @@ final class Cursors {
     private final ExecutorService background = Executors.newSingleThreadExecutor();
     // Only the background thread uses this.
     private final Set<String> withCursor = new HashSet<>();
+    private long lastCompleted;
 
-    /** Unless it advances, it only creates the missing cursors. */
-    private record Target(Position position, boolean advances) {}
+    /**
+     * Sinks hold their output until a checkpoint is whole, so a job that starts at the cursors needs its
+     * input. Any other checkpoint only creates the missing cursors, at the split's first version.
+     */
+    private record Target(Position position, long version, boolean advances) {}
 
     Cursors(Client client, String consumer) {
         this.client = client;
@@ -70,16 +74,25 @@ final class Cursors {
         return trimmed;
     }
 
-    void checkpointTaken(long checkpoint, Position position, boolean advances) {
-        taken.put(checkpoint, new Target(position, advances));
+    void checkpointTaken(long checkpoint, Position position, long firstVersion) {
+        taken.put(checkpoint, new Target(position, firstVersion, false));
         if (taken.size() > CHECKPOINTS_MAX) {
             taken.pollFirstEntry();
         }
     }
 
+    /** It may come before or after the completion. */
+    void checkpointIsWhole(long checkpoint) {
+        taken.computeIfPresent(checkpoint, (id, of) -> new Target(of.position, of.position.version(), true));
+        if (checkpoint == lastCompleted) {
+            checkpointCompleted(checkpoint);
+        }
+    }
+
     void checkpointCompleted(long checkpoint) {
+        lastCompleted = checkpoint;
         var target = taken.get(checkpoint);
-        taken.headMap(checkpoint, true).clear();
+        taken.headMap(checkpoint).clear();
         if (target != null && completed.getAndSet(target) == null) {
             background.execute(this::advanceOrWarn);
         }
@@ -125,7 +138,7 @@ final class Cursors {
         } catch (MillraceException error) {
             // The next checkpoint tries again, and creates any cursor that was dropped.
             withCursor.clear();
-            LOG.warn("cannot advance the cursors of {} to v{}", consumer, target.position.version(), error);
+            LOG.warn("cannot advance the cursors of {} to v{}", consumer, target.version, error);
         }
     }
 
@@ -140,12 +153,12 @@ final class Cursors {
         for (var some : split(added)) {
             // Only a pull creates cursors.
             var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
-            try (var pull = client.pull(request.setAfter(position.version()).build())) {
+            try (var pull = client.pull(request.setAfter(target.version).build())) {
                 pull.next();
             }
         }
         if (target.advances && !streams.isEmpty()) {
-            client.advanceCursor(consumer, streams, position.version());
+            client.advanceCursor(consumer, streams, target.version);
         }
     }
 }

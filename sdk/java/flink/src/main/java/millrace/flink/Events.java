@@ -41,6 +41,9 @@ final class Events {
         }
     }
 
+    /** The cuts of all the job's readers agree, so no sink holds this checkpoint's output. */
+    record Whole(long checkpoint) implements SourceEvent {}
+
     /** A bounded reader has emitted everything. */
     record Finished() implements SourceEvent {}
 }

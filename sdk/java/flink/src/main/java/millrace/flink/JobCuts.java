@@ -10,6 +10,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Collectors;
 import millrace.flink.Events.Cut;
 import millrace.flink.Events.Fetched;
 import millrace.flink.Events.Horizon;
@@ -29,6 +30,7 @@ final class JobCuts {
     private final NavigableMap<Long, Checkpoint> checkpoints = new TreeMap<>();
     // By log.
     private final Map<Long, Long> boundedEnds = new HashMap<>();
+    private long lastWhole;
 
     /** One source. Its fields belong to the lock of its JobCuts. */
     static final class Member {
@@ -125,7 +127,17 @@ final class JobCuts {
     }
 
     synchronized void report(Member member, int reader, Cut cut) {
-        find(cut.checkpoint()).put(member, reader, cut);
+        var checkpoint = find(cut.checkpoint());
+        checkpoint.put(member, reader, cut);
+        var scans = checkpoint.horizons.keySet().stream().map(each -> each.scan).collect(Collectors.toSet());
+        if (cut.checkpoint() > lastWhole && checkpoint.verdict(scans) == Verdict.WHOLE) {
+            lastWhole = cut.checkpoint();
+            members.forEach(each -> each.onChange.run());
+        }
+    }
+
+    synchronized long lastWhole() {
+        return lastWhole;
     }
 
     private synchronized Checkpoint find(long id) {
@@ -149,7 +161,7 @@ final class JobCuts {
             return own.isEmpty() ? Horizon.NONE : new Horizon(member.end, 0, false);
         }
         var all = members.stream().filter(each -> !each.isBounded).toList();
-        if (all.size() == 1 && member.readerCount == 1) {
+        if (members.size() == 1 && member.readerCount == 1) {
             return Horizon.UNLIMITED;
         } else if (own.isEmpty() || all.stream().anyMatch(each -> each.fetched.size() < each.readerCount)) {
             return Horizon.NONE;

@@ -9,6 +9,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.regex.Pattern;
 import millrace.client.Client;
 import millrace.v1.DescribeStreamResponse;
 import millrace.v1.Schema;
@@ -27,6 +28,8 @@ import org.apache.flink.table.types.logical.RowType;
  */
 final class JsonWithSchema implements Serializable {
     private static final long serialVersionUID = 1;
+    private static final Pattern HEX_OR_OFFSET =
+            Pattern.compile("\"([^\"]++)\"\\s*:\\s*\"([\\\\x\\p{XDigit}]++|[-\\d :.T+]++)\"");
 
     private final Configuration options;
     private final RowType type;
@@ -77,7 +80,8 @@ final class JsonWithSchema implements Serializable {
 
     /** Returns null for a record that is left to the format. */
     private JsonObject parseIfDescribed(LogRecord record) {
-        if (streams.computeIfAbsent(record.stream(), this::describe).types.isEmpty()) {
+        if (streams.computeIfAbsent(record.stream(), this::describe).types.isEmpty()
+                && !hasSchemaNow(record)) {
             return null;
         }
         try {
@@ -85,6 +89,13 @@ final class JsonWithSchema implements Serializable {
         } catch (IllegalStateException notAnObject) {
             return null;
         }
+    }
+
+    /** Only a value that a schema would give another meaning is worth a request. */
+    private boolean hasSchemaNow(LogRecord record) {
+        return streams.get(record.stream()).version < record.version()
+                && HEX_OR_OFFSET.matcher(new String(record.value(), UTF_8)).results().map(of -> of.group(1))
+                .anyMatch(name -> candidates.containsKey(name) && typeOf(name, record) != null);
     }
 
     private Object decodeColumn(int index, String text, LogRecord record) {

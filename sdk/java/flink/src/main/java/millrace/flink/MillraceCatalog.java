@@ -3,6 +3,7 @@ package millrace.flink;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static millrace.flink.MillraceOptions.STREAMS;
 
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -34,6 +35,7 @@ import org.apache.flink.table.types.logical.RowType;
 final class MillraceCatalog extends GenericInMemoryCatalog {
     /** The database of the names without a dot. */
     static final String UNQUALIFIED = "default";
+    private static final Duration OPEN_TIMEOUT = Duration.ofSeconds(15);
 
     private final Configuration options;
     private Client client;
@@ -45,8 +47,12 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
 
     @Override
     public void open() {
+        // The default timeout suits a running job, but not a mistyped address.
+        var timeout = options.get(MillraceOptions.TIMEOUT, OPEN_TIMEOUT);
+        try (var first = MillraceOptions.connect(options.clone().set(MillraceOptions.TIMEOUT, timeout))) {
+            Lookups.latestVersion(first);
+        }
         client = MillraceOptions.connect(options);
-        Lookups.latestVersion(client);
     }
 
     @Override

@@ -6,6 +6,7 @@ import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
@@ -100,6 +101,10 @@ public final class MillraceTableFactory implements DynamicTableSourceFactory, Dy
     }
 
     private static Configuration options(Context context) {
-        return Configuration.fromMap(context.getCatalogTable().getOptions());
+        var options = new HashMap<>(context.getCatalogTable().getOptions());
+        // A hint cannot remove a catalog's option.
+        options.remove(MillraceOptions.SINK_GROUP.key(), "");
+        options.remove(CONSUMER.key(), "");
+        return Configuration.fromMap(options);
     }
 }

@@ -21,13 +21,11 @@ import org.apache.flink.api.connector.source.SourceEvent;
 import org.apache.flink.api.connector.source.SplitEnumerator;
 import org.apache.flink.api.connector.source.SplitEnumeratorContext;
 
-/**
- * Gives new streams to a source's readers, and connects them to {@link JobCuts}. Its state is the end of a
- * bounded scan, at which the job's other scans may have finished.
- */
-final class PullEnumerator implements SplitEnumerator<Position, Long> {
+/** Gives new streams to a source's readers, and connects them to {@link JobCuts}. */
+final class PullEnumerator implements SplitEnumerator<Position, ScanState> {
     private final SplitEnumeratorContext<Position> context;
     private final Scan scan;
+    private final ScanState first;
     private final String job;
     private final JobCuts.Member member;
     private final JobCuts cuts;
@@ -38,12 +36,14 @@ final class PullEnumerator implements SplitEnumerator<Position, Long> {
     private final Set<Integer> running = new HashSet<>();
     private final AtomicBoolean isSendQueued = new AtomicBoolean(true);
     private boolean isRestored;
+    private long sentWhole;
 
-    PullEnumerator(SplitEnumeratorContext<Position> context, Scan scan, long end) {
+    PullEnumerator(SplitEnumeratorContext<Position> context, Scan scan, ScanState first) {
         this.context = context;
         this.scan = scan;
+        this.first = first;
         job = Objects.requireNonNull(context.metricGroup().getAllVariables().get("<job_id>"), "the job's id");
-        member = new JobCuts.Member(scan, end, context.currentParallelism(), this::queueSend);
+        member = new JobCuts.Member(scan, first.end(), context.currentParallelism(), this::queueSend);
         cuts = JobCuts.join(job, member);
     }
 
@@ -54,6 +54,8 @@ final class PullEnumerator implements SplitEnumerator<Position, Long> {
 
     @Override
     public void addReader(int reader) {
+        // An error while Flink restores the enumerator would hang the job.
+        first.checkContinuesAs(scan);
         running.add(reader);
         sent.remove(reader);
         cuts.setFetched(member, reader, null);
@@ -85,14 +87,14 @@ final class PullEnumerator implements SplitEnumerator<Position, Long> {
 
     /** Flink delivers these events before the checkpoint, and later ones after it. */
     @Override
-    public Long snapshotState(long checkpoint) {
+    public ScanState snapshotState(long checkpoint) {
         var horizon = cuts.begin(member, checkpoint, running);
-        if (!scan.isBounded() && !horizon.equals(Horizon.UNLIMITED)) {
+        if (scan.isAligned(horizon)) {
             sent.clear();
             send(new Horizon(horizon.version(), horizon.timeMs(), true));
             sent.replaceAll((reader, due) -> horizon);
         }
-        return scan.isBounded() ? member.end() : Horizon.NONE.version();
+        return new ScanState(scan.isBounded() ? member.end() : Horizon.NONE.version(), scan.dependents());
     }
 
     @Override
@@ -131,10 +133,22 @@ final class PullEnumerator implements SplitEnumerator<Position, Long> {
         try {
             context.runInCoordinatorThread(() -> {
                 isSendQueued.set(false);
-                send(cuts.horizon(member));
+                var horizon = cuts.horizon(member);
+                send(horizon);
+                if (scan.options().contains(MillraceOptions.CONSUMER) && scan.isAligned(horizon)) {
+                    sendWhole(cuts.lastWhole());
+                }
             });
         } catch (RejectedExecutionException closing) {
             isSendQueued.set(false);
+        }
+    }
+
+    private void sendWhole(long checkpoint) {
+        if (checkpoint > sentWhole) {
+            sentWhole = checkpoint;
+            context.registeredReaders().keySet()
+                    .forEach(reader -> context.sendEventToSourceReader(reader, new Events.Whole(checkpoint)));
         }
     }
 

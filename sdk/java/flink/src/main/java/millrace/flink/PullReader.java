@@ -74,6 +74,8 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (event instanceof Events.Streams assigned) {
             streams = assigned.names();
             starts.isRestored = assigned.isRestored();
+        } else if (event instanceof Events.Whole whole && splits != null) {
+            splits.forEach(split -> split.checkpointIsWhole(whole.checkpoint()));
         } else if (event instanceof Horizon next) {
             horizon = next;
             // These versions are in memory. Flink would take the checkpoint before its next poll.
@@ -125,7 +127,10 @@ final class PullReader implements SourceReader<LogRecord, Position> {
             return starts.restored();
         }
         var positions = new ArrayList<>(starts.removed());
-        splits.forEach(of -> positions.add(of.snapshot(checkpoint, emitter.watermarkMs(), cut.isWhole())));
+        splits.forEach(of -> positions.add(of.snapshot(checkpoint, emitter.watermarkMs())));
+        if (cut.isWhole() && !scan.isAligned(horizon)) {
+            handleSourceEvents(new Events.Whole(checkpoint));
+        }
         positions.removeIf(position -> position.request().getResumeToken().isEmpty());
         return positions;
     }

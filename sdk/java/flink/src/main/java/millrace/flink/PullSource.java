@@ -2,7 +2,6 @@ package millrace.flink;
 
 import static org.apache.flink.util.Preconditions.checkState;
 
-import java.nio.ByteBuffer;
 import millrace.flink.Events.Horizon;
 import org.apache.flink.api.connector.source.Boundedness;
 import org.apache.flink.api.connector.source.Source;
@@ -13,7 +12,7 @@ import org.apache.flink.api.connector.source.SplitEnumeratorContext;
 import org.apache.flink.core.io.SimpleVersionedSerializer;
 
 /** The source as Flink sees it. */
-record PullSource(Scan scan) implements Source<LogRecord, Position, Long> {
+record PullSource(Scan scan) implements Source<LogRecord, Position, ScanState> {
     @Override
     public Boundedness getBoundedness() {
         return scan.isBounded() ? Boundedness.BOUNDED : Boundedness.CONTINUOUS_UNBOUNDED;
@@ -28,14 +27,14 @@ record PullSource(Scan scan) implements Source<LogRecord, Position, Long> {
     }
 
     @Override
-    public SplitEnumerator<Position, Long> createEnumerator(SplitEnumeratorContext<Position> context) {
-        return new PullEnumerator(context, scan, Horizon.NONE.version());
+    public SplitEnumerator<Position, ScanState> createEnumerator(SplitEnumeratorContext<Position> context) {
+        return new PullEnumerator(context, scan, new ScanState(Horizon.NONE.version(), scan.dependents()));
     }
 
     @Override
-    public SplitEnumerator<Position, Long> restoreEnumerator(
-            SplitEnumeratorContext<Position> context, Long end) {
-        return new PullEnumerator(context, scan, end);
+    public SplitEnumerator<Position, ScanState> restoreEnumerator(
+            SplitEnumeratorContext<Position> context, ScanState state) {
+        return new PullEnumerator(context, scan, state);
     }
 
     @Override
@@ -44,25 +43,7 @@ record PullSource(Scan scan) implements Source<LogRecord, Position, Long> {
     }
 
     @Override
-    public SimpleVersionedSerializer<Long> getEnumeratorCheckpointSerializer() {
-        return new EndSerializer();
-    }
-
-    private static final class EndSerializer implements SimpleVersionedSerializer<Long> {
-        @Override
-        public int getVersion() {
-            return 2;
-        }
-
-        @Override
-        public byte[] serialize(Long end) {
-            return ByteBuffer.allocate(Long.BYTES).putLong(end).array();
-        }
-
-        @Override
-        public Long deserialize(int format, byte[] bytes) {
-            checkState(format <= getVersion(), "the source's state has the unknown format %s", format);
-            return format == 1 ? Horizon.NONE.version() : ByteBuffer.wrap(bytes).getLong();
-        }
+    public SimpleVersionedSerializer<ScanState> getEnumeratorCheckpointSerializer() {
+        return new ScanState.Serializer();
     }
 }

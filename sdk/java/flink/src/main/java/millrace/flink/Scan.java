@@ -3,16 +3,25 @@ package millrace.flink;
 import static millrace.flink.MillraceOptions.BOUNDED;
 
 import java.io.Serializable;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
 import java.util.UUID;
+import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.streaming.api.transformations.SourceTransformation;
 
 /**
  * What one source reads.
  *
  * @param id for the sinks after it, within one job graph
  * @param plan null unless the table is read by its schema
+ * @param dependents the operators whose state needs all its rows, and by how many paths they get them.
+ *     Sinks add them while the job is built
  */
-record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamps) implements Serializable {
+record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamps,
+        Map<String, Integer> dependents) implements Serializable {
     /** The source of the records' timestamps, and so of watermarks. */
     enum Timestamps {
         COMMIT_TIME,
@@ -23,11 +32,31 @@ record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamp
     }
 
     Scan(Configuration options) {
-        this(UUID.randomUUID(), options.clone(), null, Timestamps.COMMIT_TIME);
+        this(options.clone(), null, Timestamps.COMMIT_TIME);
+    }
+
+    Scan(Configuration options, TablePlan plan, Timestamps timestamps) {
+        this(UUID.randomUUID(), options, plan, timestamps, new TreeMap<>());
+    }
+
+    static List<Scan> before(Transformation<?> step) {
+        var scans = new ArrayList<Scan>();
+        for (var earlier : step.getTransitivePredecessors()) {
+            if (earlier instanceof SourceTransformation<?, ?, ?> source
+                    && source.getSource() instanceof PullSource pull) {
+                scans.add(pull.scan());
+            }
+        }
+        return scans;
     }
 
     boolean isBounded() {
         return options.get(BOUNDED);
+    }
+
+    /** Whether its checkpoints depend on other readers. */
+    boolean isAligned(Events.Horizon horizon) {
+        return !isBounded() && !horizon.equals(Events.Horizon.UNLIMITED);
     }
 
     /** Whether it ends at the same version as the job's other such scans. */

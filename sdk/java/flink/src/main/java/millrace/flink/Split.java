@@ -34,8 +34,8 @@ final class Split {
     boolean hasBegun() {
         if (emitted == null) {
             // Nodes of 0.3.0 name their log only in the token.
-            take(Long.MAX_VALUE).ifPresent(first -> log = first.hasLogId()
-                    ? first.getLogId() : Long.parseUnsignedLong(first.getResumeToken().split("\\.")[1]));
+            take(Long.MAX_VALUE).ifPresent(
+                    first -> log = Long.parseUnsignedLong(first.getResumeToken().split("\\.")[1]));
         }
         return emitted != null;
     }
@@ -81,7 +81,7 @@ final class Split {
         return start.request().getStreamsList();
     }
 
-    Position snapshot(long checkpoint, long watermarkMs, boolean isWhole) {
+    Position snapshot(long checkpoint, long watermarkMs) {
         if (emitted == null) {
             return start;
         }
@@ -89,14 +89,16 @@ final class Split {
         // The consumer's cursors keep the snapshot that a restore continues in.
         request.setConsumer(isInSnapshot() ? scan.options().get(CONSUMER, "") : "");
         var position = new Position(request.build(), version(), watermarkMs, emitted.streams());
-        if (cursors != null && (isWhole || isInSnapshot())) {
-            cursors.checkpointTaken(checkpoint, position, true);
-        } else if (cursors != null) {
-            // Sinks hold this checkpoint's output, so a job that starts at the cursors needs its input.
-            var first = new Position(position.request(), firstVersion, watermarkMs, position.streams());
-            cursors.checkpointTaken(checkpoint, first, false);
+        if (cursors != null) {
+            cursors.checkpointTaken(checkpoint, position, firstVersion);
         }
         return position;
+    }
+
+    void checkpointIsWhole(long checkpoint) {
+        if (cursors != null) {
+            cursors.checkpointIsWhole(checkpoint);
+        }
     }
 
     void checkpointCompleted(long checkpoint) {

@@ -99,7 +99,7 @@ final class Starts {
     }
 
     private PullRequest.Builder request(Collection<String> streams, boolean withPrefix, boolean waits) {
-        var request = PullRequest.newBuilder().addAllStreams(streams)
+        var request = PullRequest.newBuilder().addAllStreams(streams).setAnnotate(true)
                 .setNewest(!isRestored && options.get(START) == MillraceOptions.Start.NEWEST)
                 .setFollow(!scan.isBounded() || scan.sharesEnd());
         options.getOptional(PREFIX).filter(prefix -> withPrefix).ifPresent(request::setPrefix);

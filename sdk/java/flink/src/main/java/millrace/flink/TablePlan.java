@@ -86,6 +86,8 @@ record TablePlan(long version, Map<String, DescribeStreamResponse> streams, List
             checkArgument(found.isPresent(), "%s has no column %s", name, column.getName());
             checkArgument(ColumnTypes.keepsValues(found.get(), column.getType()),
                     "column %s of %s would change as %s", column.getName(), name, column.getType());
+            checkArgument(!key.contains(column.getName()) || !ColumnTypes.isTruncating(column.getType()),
+                    "the key's column %s needs a precision of 6, or rows would merge", column.getName());
         }
     }
 

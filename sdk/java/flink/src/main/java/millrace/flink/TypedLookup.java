@@ -13,7 +13,10 @@ import java.util.Objects;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.IntStream;
 import millrace.client.Client;
+import millrace.client.MillraceException;
+import millrace.v1.PullRequest;
 import millrace.v1.Query;
+import millrace.v1.ReadRequest;
 import org.apache.flink.annotation.Internal;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.table.connector.Projection;
@@ -63,7 +66,11 @@ public final class TypedLookup extends LookupFunction {
     public Collection<RowData> lookup(RowData key) {
         var query = Query.newBuilder().setTable(options.get(STREAMS).get(0));
         try {
-            query.setPrefix(ByteString.copyFrom(prefix.serialize(key)));
+            // Only a range can be continued on another page.
+            byte[] bound = prefix.serialize(key);
+            query.setBegin(ByteString.copyFrom(bound));
+            bound[bound.length - 1]++;
+            query.setEnd(ByteString.copyFrom(bound));
         } catch (IllegalArgumentException noRowHasSuchAKey) {
             return List.of();
         }
@@ -89,10 +96,14 @@ public final class TypedLookup extends LookupFunction {
     private List<millrace.v1.Row> scanFinished(Query query) {
         long endNs = System.nanoTime() + options.get(MillraceOptions.TIMEOUT).toNanos();
         while (true) {
-            if (isFinished(query.getTable())) {
-                var rows = client.run(transaction -> transaction.scan(query));
-                if (isFinished(query.getTable())) {
+            try {
+                var rows = new ArrayList<millrace.v1.Row>();
+                if (isFinished(query.getTable(), scan(query, rows))) {
                     return rows;
+                }
+            } catch (MillraceException error) {
+                if (!List.of("too_old", "trimmed").contains(error.code())) {
+                    throw error;
                 }
             }
             checkState(System.nanoTime() < endNs, "%s is still unfinished", query.getTable());
@@ -100,10 +111,26 @@ public final class TypedLookup extends LookupFunction {
         }
     }
 
-    private boolean isFinished(String table) {
+    /** Returns the rows' version. */
+    private long scan(Query query, List<millrace.v1.Row> rows) {
+        var request = ReadRequest.newBuilder().addReads(query);
+        while (true) {
+            var response = client.read(request.build());
+            rows.addAll(response.getResults(0).getRowsList());
+            if (!response.getResults(0).getMore()) {
+                return response.getVersion();
+            }
+            var afterLast = rows.get(rows.size() - 1).getKey().concat(ByteString.copyFrom(new byte[1]));
+            request.setVersion(response.getVersion()).getReadsBuilder(0).setBegin(afterLast);
+        }
+    }
+
+    private boolean isFinished(String table, long version) {
         var found = client.describeStream(table);
         plan.check(found.getStream());
         plan.check(table, found.getSchema());
-        return found.getUnfinishedWritersCount() == 0;
+        try (var pull = client.pull(PullRequest.newBuilder().addStreams(table).setAfter(version).build())) {
+            return !pull.next().getUnfinished();
+        }
     }
 }

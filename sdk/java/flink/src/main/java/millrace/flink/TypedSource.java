@@ -9,7 +9,6 @@ import static org.apache.flink.util.Preconditions.checkArgument;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
-import java.util.UUID;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
 import org.apache.flink.api.common.functions.OpenContext;
 import org.apache.flink.api.common.functions.RichFlatMapFunction;
@@ -135,8 +134,7 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
     private DataStream<LogRecord> pull(StreamExecutionEnvironment flink, RowDecoder decoder) {
         var timestamps = isBatch ? Scan.Timestamps.OFFSET
                 : watermarks == null ? Scan.Timestamps.COMMIT_TIME : Scan.Timestamps.ROW;
-        var source = new PullSource(
-                new Scan(UUID.randomUUID(), options, plan.reading(rowType().getFieldNames()), timestamps));
+        var source = new PullSource(new Scan(options, plan.reading(rowType().getFieldNames()), timestamps));
         var strategy = timestamps == Scan.Timestamps.ROW
                 ? new RowWatermarks(watermarks, decoder) : WatermarkStrategy.<LogRecord>noWatermarks();
         // The readers of a batch job need not run at the same time.

@@ -95,6 +95,62 @@ class CatalogTest extends SqlTestBase {
     }
 
     @Test
+    void aRestoredJobGainsTablesButNoOperatorThatWouldLackRows(@TempDir Path path) throws Exception {
+        create(catalog(), "eu", "us", "total", "us_total");
+        client.transact(put("eu", 1, 3).mergeFrom(put("us", 1, 10).build()).build());
+        var job = start(catalog(), "total SELECT 0, SUM(n) FROM eu");
+        awaitSum("total", 3, job);
+        String saved = "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        assertFails("has read [eu] for", () -> start(
+                catalog(saved, "execution.state-recovery.ignore-unclaimed-state=true"),
+                "total SELECT 0, SUM(us.n) FROM eu JOIN us ON eu.k = us.k").getJobExecutionResult().get());
+        job = start(catalog(saved), "us_total SELECT 0, SUM(n) FROM us",
+                "total SELECT 0, SUM(n) FROM (SELECT n FROM eu UNION ALL SELECT n FROM us)");
+        awaitSum("total", 13, job);
+        awaitSum("us_total", 10, job);
+        job.cancel().get();
+    }
+
+    @Test
+    void cursorsWaitWhileAnotherTableIsUnfinished(@TempDir Path path) throws Exception {
+        create(catalog(), "early", "late", "both_sum");
+        var part = put("late", 1, 1);
+        part.getPartBuilder().setWriter("w").addStreams("late");
+        client.transact(part.build());
+        long version = client.transact(put("early", 1, 1).build()).getVersion();
+        var job = start(catalog(), "both_sum SELECT 0, SUM(n) FROM (SELECT n FROM late UNION ALL "
+                + "SELECT n FROM early /*+ OPTIONS('scan.consumer' = 'both') */)");
+        while (client.describeStream("early").getCursorsCount() == 0) {
+            Thread.sleep(50);
+        }
+        Thread.sleep(500);
+        assertTrue(client.describeStream("early").getCursors(0).getVersion() < version);
+        part.getPartBuilder().setIsLast(true);
+        client.transact(part.build());
+        awaitSum("both_sum", 2, job);
+        job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        assertTrue(client.describeStream("early").getCursors(0).getVersion() >= version);
+    }
+
+    @Test
+    void whatCouldGiveWrongRowsIsRefused() {
+        var flink = catalog();
+        flink.executeSql("CREATE TABLE times (t TIMESTAMP(6) PRIMARY KEY NOT ENFORCED)");
+        flink.executeSql("CREATE TEMPORARY TABLE rough (t TIMESTAMP(3) PRIMARY KEY NOT ENFORCED) WITH ("
+                + "'connector' = 'millrace', 'streams' = 'times', 'addresses' = '" + node.address() + "')");
+        assertFails("rows would merge", () -> discard(flink, "rough"));
+        assertFails("cannot be in a group", () -> start(flink, "times /*+ OPTIONS('sink.group' = 'g') */ "
+                + "SELECT * FROM times /*+ OPTIONS('scan.bounded' = 'true') */"));
+        create(flink, "spelled");
+        assertFails("are one key", () -> client.run(transaction -> {
+            transaction.put("spelled", "[1]", "{\"k\":1}");
+            transaction.delete("spelled", "[1.0]");
+            return transaction.get("spelled", "[1]");
+        }));
+    }
+
+    @Test
     void aWindowOnARowsTimeClosesWithIdleSubtasks() throws Exception {
         var flink = catalog();
         flink.executeSql("CREATE TABLE clicks (t TIMESTAMP(3), y BYTES)");
@@ -120,20 +176,31 @@ class CatalogTest extends SqlTestBase {
     private static void book(int first, int last, JobClient job) throws Exception {
         for (int key = first; key <= last; key++) {
             client.transact(put("debits", key, 1).mergeFrom(put("credits", key, 1).build()).build());
-            while (key % 10 == 0 && !values("credits_sum").contains("{'k':0,'n':" + key + "}")) {
-                if (job.getJobStatus().get().isTerminalState()) {
-                    throw new AssertionError(job.getJobExecutionResult().get());
-                }
-                Thread.sleep(50);
+            if (key % 10 == 0) {
+                awaitSum("credits_sum", key, job);
             }
             Thread.sleep(20);
         }
     }
 
+    private static void awaitSum(String table, int sum, JobClient job) throws Exception {
+        while (!values(table).contains("{'k':0,'n':" + sum + "}")) {
+            if (job.getJobStatus().get().isTerminalState()) {
+                throw new AssertionError(job.getJobExecutionResult().get());
+            }
+            Thread.sleep(50);
+        }
+    }
+
+    private static JobClient start(TableEnvironment flink, String... inserts) {
+        var all = flink.createStatementSet();
+        List.of(inserts).forEach(insert -> all.addInsertSql("INSERT INTO " + insert));
+        return all.execute().getJobClient().orElseThrow();
+    }
+
     private static JobClient sums(TableEnvironment flink) {
-        String sum = "INSERT INTO %s_sum /*+ OPTIONS('sink.group' = 'sums') */ SELECT 0, SUM(n) FROM %<s";
-        return flink.createStatementSet().addInsertSql(sum.formatted("debits"))
-                .addInsertSql(sum.formatted("credits")).execute().getJobClient().orElseThrow();
+        String sum = "%s_sum /*+ OPTIONS('sink.group' = 'sums') */ SELECT 0, SUM(n) FROM %<s";
+        return start(flink, sum.formatted("debits"), sum.formatted("credits"));
     }
 
     private static TransactRequest.Builder put(String table, int key, int number) {

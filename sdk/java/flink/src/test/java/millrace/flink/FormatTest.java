@@ -40,9 +40,11 @@ class FormatTest extends ConnectorTestBase {
     @Test
     void enumeratorFormatsAreFrozen() throws IOException {
         var serializer = new PullSource(null).getEnumeratorCheckpointSerializer();
-        assertEquals(-1, serializer.deserialize(1, new byte[0]));
-        assertEquals("0000000000000007", HEX.formatHex(serializer.serialize(7L)));
-        assertEquals(7, serializer.deserialize(2, serializer.serialize(7L)));
+        assertEquals(new ScanState(-1, Map.of()), serializer.deserialize(1, new byte[0]));
+        assertEquals(new ScanState(7, Map.of()), serializer.deserialize(2, HEX.parseHex("0000000000000007")));
+        var state = new ScanState(7, Map.of("a", 2));
+        assertEquals("000000000000000700016100000002", HEX.formatHex(serializer.serialize(state)));
+        assertEquals(state, serializer.deserialize(3, serializer.serialize(state)));
     }
 
     @Test
