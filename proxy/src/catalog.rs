@@ -144,7 +144,14 @@ impl CatalogView {
         {
             exclude_lower(self.get(), first.stream, &mut transaction.request);
         }
-        transaction.definitions.iter().try_for_each(|entry| self.get().check(entry))?;
+        // A deletion frees its name for a creation later in the transaction.
+        let mut catalog = self.get().clone();
+        for entry in &transaction.definitions {
+            catalog.check(entry)?;
+            if entry.is_deletion() {
+                catalog.apply(&entry.to_record())?;
+            }
+        }
         crate::schemas::check(self.get(), transaction)?;
         self.unknown(transaction).map_or(Ok(()), |stream| Err(self.refusal_of_unknown(stream)))
     }
@@ -358,7 +365,7 @@ fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>
                         return Err(Refusal::new(Code::Malformed, "only a restore records a fork"));
                     }
                     let new = Entry::from_record(&record)?;
-                    if !names.insert(new.key.clone())
+                    if (!new.is_deletion() && !names.insert(new.key.clone()))
                         || new.reused_name().is_some_and(|name| !names.insert(name.to_owned()))
                         || !streams.insert(new.stream)
                     {

@@ -5,14 +5,14 @@
 //! version. Those deletions may still fail. A write to such a stream is therefore refused as retryable until
 //! the view has reached them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use common::internal::Deletions;
 use common::message::CommitOutcome;
 use common::{Code, Cx, Mark, Refusal, StreamId, Version};
 
 use crate::Proxy;
-use crate::batch::Batch;
+use crate::batch::{Batch, Transaction};
 use crate::catalog::written_streams;
 
 /// Further replies are merged into the last one.
@@ -49,8 +49,13 @@ impl ToldDeletions {
 
 impl Batch {
     pub(crate) fn deleted_streams(&self) -> Vec<StreamId> {
-        let entries = self.transactions.iter().flat_map(|of| &of.definitions);
-        entries.filter(|entry| entry.is_deletion()).map(|entry| entry.stream).collect()
+        self.transactions.iter().flat_map(Transaction::deleted_streams).collect()
+    }
+}
+
+impl Transaction {
+    fn deleted_streams(&self) -> impl Iterator<Item = StreamId> {
+        self.definitions.iter().filter(|entry| entry.is_deletion()).map(|entry| entry.stream)
     }
 }
 
@@ -62,18 +67,28 @@ impl Proxy {
         }
         self.deletions.forget_through(self.catalog.through());
         let transactions = &mut self.batches[place].transactions;
-        if transactions.iter().all(|of| of.checked_at >= self.deletions.latest) {
+        if transactions
+            .iter()
+            .all(|of| of.checked_at >= self.deletions.latest && of.definitions.is_empty())
+        {
             return;
         }
+        // A transaction that replaces a table has copied only the rows from before it.
+        let mut deleted = BTreeSet::new();
         for transaction in core::mem::take(transactions) {
-            let refusal =
-                written_streams(&transaction).find_map(|id| self.deletion_refusal(cx, id));
+            let refusal = written_streams(&transaction).find_map(|id| {
+                self.deletion_refusal(cx, id)
+                    .or_else(|| deleted.contains(&id).then(|| being_deleted(id)))
+            });
             match refusal {
                 Some(refusal) => {
                     cx.mark(Mark::DeletionOvertook);
                     self.finish(cx, transaction, CommitOutcome::Refused(refusal));
                 }
-                None => self.batches[place].transactions.push(transaction),
+                None => {
+                    deleted.extend(transaction.deleted_streams());
+                    self.batches[place].transactions.push(transaction);
+                }
             }
         }
     }
@@ -85,9 +100,12 @@ impl Proxy {
         let version = self.deletions.unseen_version(stream)?;
         // A deletion that fails writes no record, which would end the long poll.
         self.catalog.follower.hurry(cx, Some(version));
-        let detail = format!("stream {stream} is being deleted");
-        Some(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS))
+        Some(being_deleted(stream))
     }
+}
+
+fn being_deleted(stream: StreamId) -> Refusal {
+    Refusal::later(Code::Overloaded, format!("stream {stream} is being deleted"), RETRY_AFTER_MS)
 }
 
 #[test]

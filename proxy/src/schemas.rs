@@ -31,10 +31,10 @@ pub(crate) fn check(catalog: &Catalog, transaction: &Transaction) -> Result<(), 
     for section in &request.sections {
         let (stream, start) = (section.stream, end);
         end += section.bytes as usize;
-        let created = || {
+        let declared = || {
             definitions.iter().find(|of| of.stream == stream)?.properties.as_ref()?.schema.as_ref()
         };
-        let Some(schema) = catalog.schema(stream).or_else(created).filter(|of| of.is_typed) else {
+        let Some(schema) = declared().or(catalog.schema(stream)).filter(|of| of.is_typed) else {
             continue;
         };
         // A source's rows may be ahead of its schema, until the snapshot that follows DDL.

@@ -11,6 +11,7 @@ use common::disk::PAGE_BYTES;
 use common::internal::NewStream;
 use common::message::{CommitRequest, LogState};
 use common::record::{Op, borrowed_records};
+use common::table::is_truncate;
 use common::{NodeId, StreamId, Time};
 
 use crate::Proxy;
@@ -94,7 +95,8 @@ fn first_growing(request: &CommitRequest, selects: impl Fn(StreamId) -> bool) ->
         end += section.bytes as usize;
         selects(section.stream)
             && request.payload.slice(start, section.bytes as usize).is_none_or(|bytes| {
-                !borrowed_records(&bytes).all(|record| record.is_ok_and(|of| of.op == Op::Delete))
+                !borrowed_records(&bytes)
+                    .all(|record| record.is_ok_and(|of| of.op == Op::Delete || is_truncate(&of)))
             })
     });
     found.map(|section| section.stream)

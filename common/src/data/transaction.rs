@@ -89,11 +89,7 @@ pub fn request_bytes(request: &CommitRequest) -> u64 {
 /// Whether a request, not yet validated, changes the compression of a stream.
 #[must_use]
 pub fn changes_compression(request: &CommitRequest) -> bool {
-    let encoded =
-        request.sections.iter().position(|of| of.stream == StreamId::CATALOG).and_then(|at| {
-            let start = request.sections[..at].iter().map(|of| of.bytes as usize).sum();
-            request.payload.slice(start, request.sections[at].bytes as usize)
-        });
+    let encoded = crate::catalog::new_stream::catalog_section(request);
     let mut entries =
         encoded.iter().flat_map(records).flatten().flat_map(|of| Entry::from_record(&of));
     entries.any(|entry| entry.compression.is_some())

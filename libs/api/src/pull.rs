@@ -216,6 +216,12 @@ impl Pull {
                 self.keys.iter_mut().for_each(|keys| keys.note_schema(stream, &schema));
                 self.schemas.insert(stream, schema);
             }
+            // Under their name, the last records of a replaced table would pass for the new one's.
+            for old in batch.deleted.iter().filter(|id| {
+                added.iter().any(|new| new.id != id.0 && self.names.get(id) == Some(&new.name))
+            }) {
+                batch.records.retain(|found| found.stream != *old);
+            }
             batch.deleted.into_iter().for_each(|stream| self.remove_stream(stream));
             if batch.version > self.version {
                 let whole_after = self.subscription.whole_after();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use common::StreamId;
-use common::catalog::{Catalog, Entry, StreamDefinition};
+use common::catalog::{Catalog, Entry, Kind, StreamDefinition};
 use common::record::{Record, decode_block};
 use common::retention::Change;
 
@@ -16,9 +16,13 @@ const RESERVED_MAX: u64 = 1 << 20;
 pub(super) fn apply(catalog: &mut Catalog, body: &Bytes) -> bool {
     let Ok(records) = decode_block(body) else { return false };
     let fits = |entry: Entry| {
-        // In place of a lost creation, a mark would restore a typed table's name without its schema.
-        let is_mark = entry.properties.as_ref().is_some_and(|of| of.schema.is_none());
-        (!is_mark && catalog.check_unused(&entry).is_ok())
+        // In place of a lost creation, a later record would restore a typed table without its schema.
+        let lacks_schema = entry.compression.is_some()
+            && entry
+                .properties
+                .as_ref()
+                .map_or(entry.kind == Kind::Table, |of| of.schema.is_none());
+        (!lacks_schema && catalog.check_unused(&entry).is_ok())
             || (!entry.is_creation() && catalog.check(&entry).is_ok())
     };
     let mut alone = Catalog::default();

@@ -64,6 +64,25 @@ fn a_lagging_proxy_commits_no_write_after_a_deletion() {
 }
 
 #[test]
+fn no_write_follows_a_deletion_within_its_batch() {
+    let mut world = World::serving(plan(1, &[""], 1, 1), Knobs::small(), CALM, 1);
+    let mut catalog = Catalog::default();
+    catalog.apply(&catalog.creation("first", STREAM)).unwrap();
+    let deletion =
+        fresh(&mut world, 1, StreamId::CATALOG, catalog.deletion(STREAM).unwrap().to_record());
+    // Its creation makes it wait for the catalog together with the deletion.
+    let records = [
+        (StreamId::CATALOG, vec![catalog.creation("other", STREAM.plus(100))]),
+        (STREAM, vec![Record::append("late")]),
+    ];
+    let write =
+        with_records(CommitRequest { read_version: deletion.read_version, ..request(1) }, &records);
+    world.send(client(0), 0, deletion.clone());
+    assert_eq!(code(&world.settle(client(1), 0, &write)), Some(Code::Overloaded));
+    assert!(is_committed(&world.settle(client(0), 0, &deletion)));
+}
+
+#[test]
 fn a_deletion_that_fails_delays_writes_only_briefly() {
     let mut world = World::serving(plan(2, &[""], 1, 1), Knobs::small(), CALM, 1);
     assert!(is_committed(&world.settle(client(9), 1, &append(1, "known"))));

@@ -122,6 +122,9 @@ fn a_full_table_takes_only_deletes() {
         let report = SpaceReport { full_tables: [table].into(), ..<_>::default() };
         cluster.world.proxies[0].report_space(cluster.world.now, report);
         assert_eq!(code(&cluster.write(SUBJECT, vec![Record::put("k", "v")])), of_put);
+        let truncate =
+            Record { headers: vec![("action".into(), "T".into())], ..Record::append("{}") };
+        assert!(is_committed(&cluster.write(SUBJECT, vec![truncate])));
         assert!(is_committed(&cluster.write(SUBJECT, vec![Record::delete("k")])));
     }
 }

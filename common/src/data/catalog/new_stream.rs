@@ -87,18 +87,23 @@ pub fn skips_ids(request: &CommitRequest) -> bool {
     first.is_some_and(|first| first.headers.iter().any(|(name, _)| name == SKIPS_HEADER))
 }
 
-/// Whether the transaction creates a typed stream, as clients do it.
+/// Whether the transaction creates a typed stream.
 #[must_use]
 pub fn creates_typed(request: &CommitRequest) -> bool {
-    let change =
-        first_catalog_record(request).and_then(|of| PropertyChange::from_record(&of).ok()?);
-    change.and_then(|of| of.schema).is_some_and(|of| of.is_typed && of.revision == 1)
+    let encoded = catalog_section(request).unwrap_or_default();
+    let mut schemas =
+        records(&encoded).flatten().filter_map(|of| PropertyChange::from_record(&of).ok()??.schema);
+    schemas.any(|of| of.is_typed && of.revision == 1)
 }
 
 fn first_catalog_record(request: &CommitRequest) -> Option<Record> {
+    records(&catalog_section(request)?).next()?.ok()
+}
+
+pub(crate) fn catalog_section(request: &CommitRequest) -> Option<Bytes> {
     let index = request.sections.iter().position(|of| of.stream == StreamId::CATALOG)?;
     let start = request.sections[..index].iter().map(|of| of.bytes as usize).sum();
-    records(&request.payload.slice(start, request.sections[index].bytes as usize)?).next()?.ok()
+    request.payload.slice(start, request.sections[index].bytes as usize)
 }
 
 #[cfg(test)]

@@ -107,7 +107,15 @@ impl Catalog {
             let previous = self.schema(stream).cloned();
             let (revision, is_typed) =
                 previous.as_ref().map_or((0, false), |of| (of.revision, of.is_typed));
-            let schema = Schema { revision, is_typed, ..schema.clone() };
+            let mut schema = Schema { revision, is_typed, ..schema.clone() };
+            // A typed stream's columns keep their places.
+            for (new, old) in schema
+                .columns
+                .iter_mut()
+                .zip(previous.iter().filter(|_| is_typed).flat_map(|of| &of.columns))
+            {
+                new.sql = new.sql.take().or_else(|| old.sql.clone());
+            }
             if previous.as_deref() != Some(&schema) {
                 change.schema = Some(Schema { revision: revision + 1, ..schema }.into());
                 change.previous = previous;

@@ -29,7 +29,12 @@ impl FromStr for Schema {
             }
             keys.extend(rest.contains(" primary key").then(|| vec![name.clone()]));
             let data_type = rest.replace(" primary key", "").replace(" not null", "").into();
-            columns.push(Column { name, data_type, not_null: rest.contains(" not null") });
+            columns.push(Column {
+                name,
+                data_type,
+                not_null: rest.contains(" not null"),
+                sql: None,
+            });
         }
         if keys.len() > 1 {
             return Err(malformed(

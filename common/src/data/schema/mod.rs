@@ -54,13 +54,17 @@ pub struct Column {
     pub data_type: DataType,
     /// A missing member counts as NULL.
     pub not_null: bool,
+    /// A SQL frontend's type and default, if they say more: `char(8) DEFAULT 'new'`. The cluster only stores
+    /// it, and keeps it when a later schema has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sql: Option<String>,
 }
 
 impl Column {
     /// A column that may be NULL.
     #[must_use]
     pub fn new(name: impl Into<String>, data_type: DataType) -> Self {
-        Self { name: name.into(), data_type, not_null: false }
+        Self { name: name.into(), data_type, not_null: false, sql: None }
     }
 }
 
@@ -83,6 +87,7 @@ impl Schema {
     /// At least the size of its stored form, unless names need escapes.
     pub(crate) fn bytes(&self) -> usize {
         let names = self.columns.iter().map(|column| &column.name).chain(&self.key);
+        let names = names.chain(self.columns.iter().flat_map(|column| &column.sql));
         names.chain(&self.source).chain(&self.envelope).map(|name| name.len() + 64).sum()
     }
 
@@ -97,7 +102,7 @@ impl Schema {
             return Err(malformed("the key repeats a column"));
         }
         let is_declared = self.source.is_none();
-        for Column { name, data_type, not_null } in &self.columns {
+        for Column { name, data_type, not_null, .. } in &self.columns {
             let is_key = key.remove(name);
             let problem = match data_type {
                 _ if name.is_empty() || !names.insert(name) => "needs a name of its own",
