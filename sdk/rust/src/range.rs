@@ -54,6 +54,19 @@ impl Range {
         }
     }
 
+    /// Ends after the last key that starts with `prefix`.
+    pub fn through_prefix(self, prefix: impl AsRef<[u8]>) -> Self {
+        Self { end: Self::prefix(prefix).end, ..self }
+    }
+
+    /// The rest of the range after one of its keys, in its direction: the next page of a scan.
+    pub fn after(self, key: impl AsRef<[u8]>) -> Self {
+        match self.is_reverse {
+            true => Self { end: Some(owned(key)), ..self },
+            false => Self { begin: [key.as_ref(), &[0]].concat().into(), ..self },
+        }
+    }
+
     /// At most so many rows. Writes beyond the last of them cause no conflict.
     pub fn limit(self, rows: usize) -> Self {
         Self { limit: Some(rows), ..self }

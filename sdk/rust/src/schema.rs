@@ -92,11 +92,6 @@ pub fn new_typed(name: &str, kind: Kind, schema: &Schema) -> Result<NewStream> {
 
 #[doc(hidden)]
 impl Stream {
-    /// As of when it was opened.
-    pub fn known_schema(&self) -> Option<&Schema> {
-        self.schema.as_deref()
-    }
-
     /// The schema of a typed table.
     pub fn key_schema(&self) -> Option<&Schema> {
         self.known_schema().filter(|of| of.is_typed && self.is_table())
@@ -157,7 +152,7 @@ impl TypedTables {
 }
 
 /// Lets a user copy the schema of a captured table.
-fn declared(schema: &Schema) -> Schema {
+pub(crate) fn declared(schema: &Schema) -> Schema {
     Schema::new(schema.columns.clone(), schema.key.clone())
 }
 

@@ -74,6 +74,12 @@ impl Stream {
         self.kind == Kind::Table
     }
 
+    /// Its schema when it was listed, or opened as a table or typed stream. See also [`Database::schema`].
+    #[must_use]
+    pub fn known_schema(&self) -> Option<&Schema> {
+        self.schema.as_deref()
+    }
+
     pub(crate) fn new(db: &Database, id: StreamId, name: &str, kind: Kind) -> Self {
         Self { id, name: name.into(), kind, schema: None, database: Arc::downgrade(&db.0) }
     }
@@ -82,12 +88,17 @@ impl Stream {
         Self { schema: catalog.schema(self.id).cloned(), ..self }
     }
 
+    /// Valid on no connection.
+    pub(crate) fn detached(self) -> Self {
+        Self { database: Weak::new(), ..self }
+    }
+
     /// In another cluster, the same id is another stream.
     pub(crate) fn id_in(&self, db: &Database) -> Result<StreamId> {
         if self.database.as_ptr() != Arc::as_ptr(&db.0) {
             return Err(Error::new(
                 Code::UnknownStream,
-                format!("{:?} was opened on another connection", self.name),
+                format!("{:?} was opened on another connection, or by create_table", self.name),
             ));
         }
         Ok(self.id)

@@ -90,6 +90,44 @@ fn the_api_compares_keys_by_value() {
     });
 }
 
+#[test]
+fn a_transaction_replaces_a_table_in_one_version() {
+    with_node(async |node, db| {
+        with_keys(&db, &["1"]).await;
+        let options =
+            millrace_client::SubscribeOptions::new().prefix("t").continue_after_deletions();
+        let mut feed = db.subscribe_with("c", &[], options).await.unwrap();
+        let schema = &"name text primary key".parse().unwrap();
+        let taken = db.run(async |tx| tx.create_table("t", schema).await).await;
+        assert_eq!(code(taken), Code::StreamExists);
+        for _ in 0..2 {
+            feed.next_batch().await.unwrap();
+            let old = db.table("t").await.unwrap();
+            let replace = db.run_with(millrace_client::RunOptions::new(), async |tx| {
+                tx.delete_table(&old).await?;
+                let new = tx.create_table("t", schema).await?;
+                tx.put(&new, r#"["a"]"#, r#"{"name":"a"}"#).map(|()| new)
+            });
+            let replaced = replace.await.unwrap();
+            let batch = feed.next_batch().await.unwrap();
+            assert_eq!(
+                (batch.version, &batch.deleted[..]),
+                (replaced.version, &[old.stream().id()][..])
+            );
+            assert_eq!(batch.records[0].record.key, r#"["a"]"#);
+            assert_eq!(
+                code(db.run(async |tx| tx.truncate(&replaced.value)).await),
+                Code::UnknownStream
+            );
+            put(&db, &db.table("t").await.unwrap(), r#"["b"]"#, r#"{"name":"b"}"#).await;
+        }
+        node.kill();
+        node.start_again();
+        let table = db.table("t").await.unwrap();
+        assert_eq!(db.run(async |tx| tx.scan(&table, Range::all()).await).await.unwrap().len(), 2);
+    });
+}
+
 async fn with_keys(db: &Database, keys: &[&str]) -> Table {
     let table = db.typed_table("t", &COLUMNS.parse().unwrap()).await.unwrap();
     for key in keys {

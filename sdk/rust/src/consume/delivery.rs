@@ -189,6 +189,8 @@ impl Delivery {
         if let Some(&(_, before)) = new.first() {
             let streams = Vec::from_iter(new.into_iter().map(|(stream, _)| stream));
             self.cursors.add(&streams, self.opened, before).await?;
+            // A deletion in the same version comes again.
+            self.deletion.take_if(|(_, version)| *version > before);
             self.follower.rewind_with(&streams, before);
         }
         Ok(())

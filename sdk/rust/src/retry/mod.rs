@@ -312,6 +312,10 @@ impl Attempts {
                     index: Some(position.index),
                 });
             }
+            // Another creation has taken the id or the name. The next attempt finds out which.
+            Err(error) if error.code() == Code::StreamExists => {
+                client::Error::new(Code::Conflict, &error.refusal().detail)
+            }
             Err(error) => error,
         };
         let client::Error::Retry { conflicts, .. } = &error else {
@@ -332,10 +336,10 @@ impl Attempts {
         buffer: &Buffer,
         mut request: client::Transaction,
     ) -> Result<client::Committed, client::Error> {
-        // A lock leaves no record, and the proxy adds the reads of a catalog record.
-        if buffer.reads.is_empty()
-            || buffer.reads_locks()
-            || request.record_count_of(StreamId::CATALOG) > 0
+        // A lock leaves no record, and only the read version protects a mark.
+        if buffer.reads_locks()
+            || buffer.has_marks
+            || (buffer.reads.is_empty() && request.record_count_of(StreamId::CATALOG) == 0)
         {
             return send(&self.db, request, self.extended_deadline()).await;
         }

@@ -18,9 +18,9 @@ pub(crate) use self::counter::sum;
 pub(crate) use self::read_versions::{ReadVersionGuard, ReadVersions};
 pub(crate) use self::reads::IfTooOld;
 use self::replica::Replica;
-use crate::{Code, Database, Error, Result, Stream, lock};
+use crate::{Code, Database, Error, Result, Stream, Transaction, lock};
 
-/// Ordered keys with values, read and written in a [`Transaction`](crate::Transaction). Cheap to clone.
+/// Ordered keys with values, read and written in a [`Transaction`]. Cheap to clone.
 ///
 /// The first read of a small table loads its rows, which then stay in memory. A large table, and one that
 /// changes far more than this client reads it, is read from the cluster; see [`Limits`](crate::Limits).
@@ -28,6 +28,8 @@ use crate::{Code, Database, Error, Result, Stream, lock};
 pub struct Table {
     pub(crate) stream: Stream,
     pub(crate) replica: Arc<Replica>,
+    /// The only attempt that may use it, if that has created it.
+    pub(crate) creator: Option<Transaction>,
 }
 
 impl Database {
@@ -53,20 +55,26 @@ impl Database {
             Some((_, kind)) => {
                 Err(Error::new(Code::WrongKind, format!("{name:?} is {kind}, not a table")))
             }
-            None => Err(Error::new(Code::UnknownStream, format!("no table is named {name:?}"))),
+            None => {
+                // Another client may have deleted it.
+                lock(&self.0.tables).retain(|_, table| table.name() != name);
+                Err(Error::new(Code::UnknownStream, format!("no table is named {name:?}")))
+            }
         }
     }
 
     pub(crate) fn shared_table(&self, stream: Stream) -> Table {
         let mut tables = lock(&self.0.tables);
         if let Some(table) = tables.get(&stream.id) {
-            return Table { stream, replica: table.replica.clone() };
+            return Table { stream, ..table.clone() };
         }
         // A deleted table of the same name has another id.
         tables.retain(|id, table| *id >= stream.id || table.name() != stream.name());
-        let table = tables
-            .entry(stream.id)
-            .or_insert_with(|| Table { replica: Replica::new(self, &stream), stream });
+        let table = tables.entry(stream.id).or_insert_with(|| Table {
+            replica: Replica::new(self, &stream),
+            stream,
+            creator: None,
+        });
         table.clone()
     }
 }
@@ -88,6 +96,14 @@ impl Table {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.replica.bytes()
+    }
+
+    pub(crate) fn uncommitted(db: &Database, stream: Stream, creator: &Transaction) -> Self {
+        Self {
+            replica: Replica::new(db, &stream),
+            stream: stream.detached(),
+            creator: Some(creator.clone()),
+        }
     }
 }
 

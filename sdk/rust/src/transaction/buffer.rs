@@ -35,6 +35,12 @@ pub(crate) struct Buffer {
     /// Their keys and values.
     pub(super) bytes: usize,
     pub(crate) tables_with_ttl: BTreeMap<StreamId, Table>,
+    /// Consecutive ids.
+    pub(crate) created: Vec<StreamId>,
+    pub(super) deleted: Vec<StreamId>,
+    /// The deleted and the truncated tables.
+    pub(super) unreadable: Vec<StreamId>,
+    pub(crate) has_marks: bool,
 }
 
 #[derive(Clone)]
@@ -171,6 +177,34 @@ impl Buffer {
         self.request.record(stream, record);
     }
 
+    /// Its readers conflict, as after a truncate.
+    pub(super) fn delete_table(&mut self, table: StreamId) {
+        conflict_range(table, b"", None).declare_write(&mut self.request);
+        self.deleted.push(table);
+        self.unreadable.push(table);
+    }
+
+    /// The rows would be deleted with the table, whichever call came first.
+    pub(super) fn check_deletions(&self) -> Result<()> {
+        if self.deleted.iter().any(|table| self.request.record_count_of(*table) > 0) {
+            return Err(Error::new(
+                Code::Malformed,
+                "a transaction cannot write a table that it deletes",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_readable(&self, table: StreamId) -> Result<()> {
+        if self.unreadable.contains(&table) {
+            return Err(Error::new(
+                Code::Malformed,
+                "a transaction cannot read a table that it has truncated or deleted",
+            ));
+        }
+        Ok(())
+    }
+
     pub(super) fn read_lock(&mut self, name: Bytes) -> Result<()> {
         if self.read_version.is_none() {
             let detail =
@@ -223,7 +257,7 @@ impl Buffer {
         self.reads.keys().for_each(|range| range.declare_read(&mut request));
         // Rows too, because a proxy that predates tables does not add them. For a bulk write,
         // the proxy declares the whole table.
-        let is_bulk = self.writes.len() as u64 > ranges_max;
+        let is_bulk = (self.writes.len() + self.deleted.len()) as u64 > ranges_max;
         for key in self.writes.keys().filter(|key| !is_bulk || key.starts_with(LOCK_PREFIX)) {
             request.write_point(key);
         }

@@ -3,6 +3,7 @@
 mod buffer;
 mod next_offset;
 mod read_range;
+mod tables;
 mod unfinished;
 mod version;
 
@@ -234,9 +235,10 @@ impl Transaction {
         if open.unfinished_writes > 0 {
             return Err(Error::new(
                 Code::Malformed,
-                "a call of add, delete_range or set_unfinished was cancelled",
+                "a call that writes, such as add or delete_range, was cancelled",
             ));
         }
+        open.buffer.check_deletions()?;
         open.buffer.declare_appends();
         Ok(open.buffer)
     }
@@ -316,8 +318,9 @@ impl Transaction {
     }
 
     fn write(&self, table: &Table, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        let id = self.id_of(table)?;
         self.update(|open| {
-            open.buffer.write(table.stream.id_in(&self.attempt.db)?, key, value);
+            open.buffer.write(id, key, value);
             Ok(())
         })
     }

@@ -1,7 +1,6 @@
 //! Marks a change that takes several commits.
 
 use common::internal::Selector;
-use common::wire::SCHEMA_PROTOCOL;
 
 use super::Transaction;
 use crate::schema::deleted;
@@ -19,15 +18,8 @@ impl Transaction {
         is_unfinished: bool,
     ) -> Result<()> {
         let db = &self.attempt.db;
-        self.count_unfinished_writes(1)?;
-        // A change of the streams' properties after this version is a conflict.
-        self.read_version().await?;
-        let look_up = async {
-            db.0.session.require_protocol(SCHEMA_PROTOCOL, "an unfinished stream").await?;
-            db.look_up(streams.iter().map(|stream| Selector::Id(stream.id)).collect()).await
-        };
-        let catalog = self.keep_error(look_up.await)?;
-        self.update(|open| {
+        let selectors = streams.iter().map(|stream| Selector::Id(stream.id)).collect();
+        let change = self.change_catalog(selectors, |buffer, catalog| {
             for stream in streams {
                 catalog.name(stream.id_in(db)?).ok_or_else(|| deleted(stream))?;
                 if is_unfinished && catalog.schema(stream.id).is_none() {
@@ -37,11 +29,12 @@ impl Transaction {
                 if let Some(record) =
                     catalog.property_change(stream.id, None, Some((writer, is_unfinished)))
                 {
-                    open.buffer.record(StreamId::CATALOG, &record);
+                    buffer.record(StreamId::CATALOG, &record);
+                    buffer.has_marks = true;
                 }
             }
             Ok(())
-        })?;
-        self.count_unfinished_writes(-1)
+        });
+        change.await
     }
 }

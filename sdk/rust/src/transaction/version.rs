@@ -84,7 +84,7 @@ impl Transaction {
 
     /// Fetches the table's changes while the first read version is on its way.
     pub(super) async fn version_for(&self, table: &Table) -> Result<Version> {
-        self.keep_error(table.stream.id_in(&self.attempt.db))?;
+        self.update(|open| open.buffer.check_readable(table.stream.id_in(&self.attempt.db)?))?;
         let mut version = pin!(self.current_version());
         if let Some(known) = version.as_mut().now_or_never() {
             return known;

@@ -1,0 +1,117 @@
+//! Creates, changes and deletes tables in one commit with a transaction's rows.
+
+use common::catalog::{Catalog, Kind, check_name};
+use common::internal::Selector;
+use common::wire::SCHEMA_PROTOCOL;
+
+use super::{Buffer, Transaction};
+use crate::schema::{declared, deleted, new_typed};
+use crate::{Code, Error, Result, Schema, Stream, StreamId, Table};
+
+impl Transaction {
+    /// Creates a [typed table](crate::Database::typed_table) with the commit. The name must be free, or that
+    /// of a table which this transaction has deleted. The result serves only this attempt's writes.
+    pub async fn create_table(&self, name: &str, schema: &Schema) -> Result<Table> {
+        let db = &self.attempt.db;
+        self.keep_error(check_name(name).map_err(Error::from))?;
+        let new = self.keep_error(new_typed(name, Kind::Table, schema))?;
+        let selectors =
+            vec![Selector::Name(name.into()), Selector::DeletedPrefix(name.into()), Selector::Last];
+        let created = self.change_catalog(selectors, |buffer, mut catalog| {
+            if catalog.find(name).is_some_and(|id| !buffer.deleted.contains(&id)) {
+                return Err(Error::new(Code::StreamExists, format!("{name:?} already exists")));
+            }
+            let id = buffer.created.last().map_or(catalog.next_id(), |last| last.plus(1));
+            let records = new.records(&catalog, id);
+            catalog
+                .apply(&records[0].1)
+                .map_err(|taken| Error::new(Code::Conflict, taken.detail))?;
+            records.iter().for_each(|(stream, record)| buffer.record(*stream, record));
+            buffer.created.push(id);
+            Ok(Stream::new(db, id, name, Kind::Table).with_schema_in(&catalog))
+        });
+        Ok(Table::uncommitted(db, created.await?, self))
+    }
+
+    /// Deletes a table with the commit, as [`Database::delete`](crate::Database::delete) does. Fails with
+    /// [`Code::SchemaMismatch`] if its schema has changed since it was opened.
+    pub async fn delete_table(&self, table: &Table) -> Result<()> {
+        let id = self.id_of(table)?;
+        let change =
+            self.change_catalog(Selector::with_companions(id).collect(), |buffer, catalog| {
+                check_unchanged(&catalog, &table.stream)?;
+                for entry in [id]
+                    .into_iter()
+                    .chain(catalog.companions(id))
+                    .filter_map(|id| catalog.deletion(id))
+                {
+                    buffer.record(StreamId::CATALOG, &entry.to_record());
+                }
+                buffer.delete_table(id);
+                Ok(())
+            });
+        change.await
+    }
+
+    /// Like [`Database::set_schema`](crate::Database::set_schema), with the commit, and once for each table.
+    /// Fails with [`Code::SchemaMismatch`] if the schema has changed since the table was opened.
+    pub async fn set_schema(&self, table: &Table, schema: &Schema) -> Result<()> {
+        let id = self.id_of(table)?;
+        let change = self.change_catalog(vec![Selector::Id(id)], |buffer, catalog| {
+            check_unchanged(&catalog, &table.stream)?;
+            let record = catalog.property_change(id, Some(&declared(schema)), None);
+            record.inspect(|record| buffer.record(StreamId::CATALOG, record));
+            Ok(())
+        });
+        change.await
+    }
+
+    /// Deletes all rows with one record. The transaction may then write the table, but not read it.
+    pub fn truncate(&self, table: &Table) -> Result<()> {
+        let id = self.id_of(table)?;
+        self.update(|open| {
+            open.buffer.record(id, &client::row::truncate());
+            open.buffer.unreadable.push(id);
+            Ok(())
+        })
+    }
+
+    /// A change of the selected streams after the read version is a conflict.
+    pub(super) async fn change_catalog<T>(
+        &self,
+        selectors: Vec<Selector>,
+        change: impl FnOnce(&mut Buffer, Catalog) -> Result<T>,
+    ) -> Result<T> {
+        let db = &self.attempt.db;
+        self.count_unfinished_writes(1)?;
+        self.read_version().await?;
+        let look_up = async {
+            db.0.session
+                .require_protocol(SCHEMA_PROTOCOL, "changing a stream in a transaction")
+                .await?;
+            db.look_up(selectors).await
+        };
+        let catalog = self.keep_error(look_up.await)?;
+        let changed = self.update(|open| change(&mut open.buffer, catalog))?;
+        self.count_unfinished_writes(-1).map(|()| changed)
+    }
+
+    /// After a failed attempt, the id of its new table may go to any other stream.
+    pub(super) fn id_of(&self, table: &Table) -> Result<StreamId> {
+        match &table.creator {
+            Some(creator) if std::sync::Arc::ptr_eq(&creator.attempt, &self.attempt) => {
+                Ok(table.stream.id)
+            }
+            _ => self.keep_error(table.stream.id_in(&self.attempt.db)),
+        }
+    }
+}
+
+fn check_unchanged(catalog: &Catalog, stream: &Stream) -> Result<()> {
+    catalog.name(stream.id).ok_or_else(|| deleted(stream))?;
+    if catalog.schema(stream.id) != stream.schema.as_ref() {
+        let detail = format!("the schema of {:?} has changed: open it again", stream.name);
+        return Err(Error::new(Code::SchemaMismatch, detail));
+    }
+    Ok(())
+}
