@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use common::{Time, WallTime};
 use futures_util::future::LocalBoxFuture;
-use ring::rand::{SecureRandom, SystemRandom};
+use passwords::random_bytes;
 
 /// Must be used inside a [`tokio::task::LocalSet`].
 pub struct TokioRuntime(Instant);
@@ -38,10 +38,4 @@ impl kafka::Runtime for TokioRuntime {
     fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
         tokio::task::spawn_local(task);
     }
-}
-
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the kernel provides random bytes");
-    bytes
 }

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka::protocol::ResponseError;
 use kafka::protocol::messages::{
@@ -12,11 +11,11 @@ use kafka::protocol::messages::{
 };
 use kafka::wire::Request;
 use kafka::{Software, message};
+use passwords::{Challenge, Hash};
 use tokio::io::AsyncRead;
 
 use crate::connection::Socket;
-use crate::runtime::random_bytes;
-use crate::users::{Hash, Users, Verifier};
+use crate::users::Users;
 use crate::{frames, refuse};
 
 const PLAIN: &str = "PLAIN";
@@ -30,16 +29,8 @@ const FAILED: &str = "authentication failed: wrong user name or password";
 enum Step {
     Plain,
     ScramFirst(Hash),
-    ScramFinal {
-        user: String,
-        verifier: Verifier,
-        binding: String,
-        nonce: String,
-        transcript: String,
-    },
-    Done {
-        user: String,
-    },
+    ScramFinal(Challenge),
+    Done { user: String },
 }
 
 /// Returns the name of the user.
@@ -132,39 +123,14 @@ impl Step {
                 (users.has_password(name, password) && ["", name].contains(&acts_as))
                     .then(|| (Self::Done { user: name.to_owned() }, String::new()))
             }
-            Self::ScramFirst(hash) => scram_first(users, hash, token),
-            Self::ScramFinal { user, verifier, binding, nonce, transcript } => {
-                let (signed, proof) = token.rsplit_once(",p=")?;
-                let echoed = signed.strip_prefix(&format!("c={binding},r="))?.split(',').next()?;
-                let transcript = format!("{transcript},{signed}");
-                let signature =
-                    verifier.check_proof(transcript.as_bytes(), &BASE64.decode(proof).ok()?)?;
-                // librdkafka before 2.6.1 repeats its own nonce in front.
-                echoed
-                    .ends_with(&nonce)
-                    .then(|| (Self::Done { user }, format!("v={}", BASE64.encode(signature))))
+            Self::ScramFirst(hash) => Challenge::new(&users.0, hash, token, None)
+                .map(|(challenge, reply)| (Self::ScramFinal(challenge), reply)),
+            Self::ScramFinal(challenge) => {
+                challenge.verify(token).map(|(user, reply)| (Self::Done { user }, reply))
             }
             Self::Done { .. } => None,
         }
     }
-}
-
-fn scram_first(users: &Users, hash: Hash, token: &str) -> Option<(Step, String)> {
-    let (acts_as, bare) = token.strip_prefix("n,").or(token.strip_prefix("y,"))?.split_once(',')?;
-    let mut fields = bare.split(',');
-    let (name, client_nonce) =
-        (fields.next()?.strip_prefix("n=")?, fields.next()?.strip_prefix("r=")?);
-    if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(name) {
-        return None;
-    }
-    let user = name.replace("=2C", ",").replace("=3D", "=");
-    let verifier = users.verifier(&user, hash);
-    let nonce = format!("{client_nonce}{:032x}", u128::from_le_bytes(random_bytes()));
-    let challenge =
-        format!("r={nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
-    let (binding, transcript) =
-        (BASE64.encode(token.strip_suffix(bare)?), format!("{bare},{challenge}"));
-    Some((Step::ScramFinal { user, verifier, binding, nonce, transcript }, challenge))
 }
 
 fn response(token: Option<String>) -> SaslAuthenticateResponse {

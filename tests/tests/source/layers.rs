@@ -29,7 +29,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("archive", &["common", "client"]),
     ("backup", &["common", "client", "archive"]),
     ("kafka", &["common", "client"]),
-    ("kafka-listener", &["common", "client", "kafka", "status"]),
+    ("kafka-listener", &["common", "client", "kafka", "passwords", "status"]),
+    ("passwords", &[]),
+    ("millrace-sql", &["millrace-client", "passwords"]),
     ("node", &["common", "sequencer", "resolver", "logserver", "proxy", "status"]),
     (
         "sim",

@@ -1,0 +1,254 @@
+//! Carries out a plan: reads and changes rows, and collects the result.
+
+use core::ops::ControlFlow;
+use std::collections::BTreeSet;
+
+use super::plan::{Change, Operation, Plan, Select};
+use super::{Context, Reply};
+use crate::error::{Result, check_limit, fail, unsupported};
+use crate::expr::Expr;
+use crate::limits::RESULT_BYTES_MAX;
+use crate::syntax::OnConflict;
+use crate::table::{Key, Relation, Selection};
+use crate::value::{Row, Value};
+
+pub(super) struct Executor<'a> {
+    cx: Context<'a>,
+    filter: Expr,
+    output: Vec<Expr>,
+    result: Vec<Row>,
+    result_bytes: usize,
+    pub(super) row_count: usize,
+}
+
+pub(super) async fn run(
+    cx: Context<'_>,
+    mut plan: Plan,
+    relation: Option<&mut Relation>,
+) -> Result<Reply> {
+    plan.fold(cx.environment)?;
+    let mut executor = Executor { filter: plan.filter, output: plan.output, ..Executor::new(cx) };
+    let command = match (plan.operation, relation) {
+        (Operation::Select(select), relation) => {
+            executor.select(relation.as_deref(), &select).await.map(|()| "SELECT")
+        }
+        (Operation::Insert(rows, on_conflict), Some(relation)) => {
+            let rows = rows.iter().map(|row| executor.evaluate(row, &[])).collect::<Result<_>>()?;
+            executor.insert(relation, rows, &on_conflict).await.map(|()| "INSERT 0")
+        }
+        (Operation::Update(changes), Some(relation)) => {
+            executor.change(relation, Some(&changes)).await.map(|()| "UPDATE")
+        }
+        (Operation::Delete, Some(relation)) => {
+            executor.change(relation, None).await.map(|()| "DELETE")
+        }
+        (_, None) => unreachable!("only a SELECT has no table"),
+    };
+    Ok(Reply {
+        tag: format!("{} {}", command?, executor.row_count),
+        fields: plan.fields,
+        rows: executor.result,
+    })
+}
+
+impl<'a> Executor<'a> {
+    pub(super) const fn new(cx: Context<'a>) -> Self {
+        Self {
+            cx,
+            filter: Expr::Constant(Value::Boolean(true)),
+            output: Vec::new(),
+            result: Vec::new(),
+            result_bytes: 0,
+            row_count: 0,
+        }
+    }
+
+    pub(super) async fn insert(
+        &mut self,
+        relation: &mut Relation,
+        mut rows: Vec<Row>,
+        on_conflict: &OnConflict<Change>,
+    ) -> Result<()> {
+        let table = relation.definition.clone();
+        let mut keys = BTreeSet::new();
+        if table.has_row_id() {
+            // New ids need no read, so such inserts never conflict.
+            rows.iter_mut().for_each(|row| row[0] = Value::Uuid(self.cx.environment.next_id()));
+        } else {
+            keys = rows
+                .iter()
+                .map(|row| table.key_of(row))
+                .filter(|key| !key.iter().any(Value::is_null))
+                .collect();
+        }
+        // The rows that this statement has not changed.
+        let mut existing = relation.get(self.cx.tx, &keys).await?;
+        for row in rows {
+            table.check_not_null(&row)?;
+            let key = table.key_of(&row);
+            match (existing.get(&key), on_conflict) {
+                (None, _) if !relation.has_written(&key) => {
+                    relation.write(key, Some(&row))?;
+                    self.emit(&row)?;
+                }
+                (_, OnConflict::Fail) => return Err(table.duplicate(&key)),
+                (_, OnConflict::Skip) => {}
+                (None, OnConflict::Update(_)) => {
+                    fail!("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
+                }
+                (Some(old), OnConflict::Update(changes)) => {
+                    let both = [old.clone(), row].concat();
+                    if self.matches(&both)? {
+                        existing.remove(&key);
+                        let moved = self.update(relation, changes, &both)?;
+                        self.finish_moves(relation, Vec::from_iter(moved)).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn select(&mut self, relation: Option<&Relation>, select: &Select) -> Result<()> {
+        let offset = self.row_bound(&select.offset, "2201X")?.unwrap_or(0);
+        let limit = self.row_bound(&select.limit, "2201W")?.unwrap_or(usize::MAX);
+        let wanted_count = if select.is_count { usize::MAX } else { offset.saturating_add(limit) };
+        if limit == 0 {
+            return Ok(());
+        }
+        let tx = self.cx.tx;
+        let source = relation.map(|of| (of, Selection::of(&of.definition, &self.filter)));
+        let mut count = 0;
+        let mut visit = |row: Row| {
+            if self.matches(&row)? {
+                count += 1;
+                if count > offset && !select.is_count {
+                    self.emit(&row)?;
+                }
+            }
+            Ok(if count < wanted_count {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
+        };
+        match source {
+            Some((relation, selection)) => {
+                let is_reverse = is_reverse(
+                    &select.order,
+                    relation.definition.key.split_at(selection.fixed_count),
+                )?;
+                relation.scan(tx, selection, is_reverse, wanted_count, visit).await?;
+            }
+            None => drop(visit(Vec::new())?),
+        }
+        if select.is_count && offset == 0 {
+            self.emit(&[Value::Integer(count as i64)])?;
+        }
+        Ok(())
+    }
+
+    /// Without changes, it deletes the rows.
+    async fn change(&mut self, relation: &mut Relation, changes: Option<&[Change]>) -> Result<()> {
+        let before = relation.clone();
+        let selection = Selection::of(&before.definition, &self.filter);
+        let mut moves = Vec::new();
+        let scan = before.scan(self.cx.tx, selection, false, usize::MAX, |row| {
+            match changes {
+                _ if !self.matches(&row)? => {}
+                Some(changes) => moves.extend(self.update(relation, changes, &row)?),
+                None => {
+                    relation.write(before.definition.key_of(&row), None)?;
+                    self.emit(&row)?;
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        scan.await?;
+        self.finish_moves(relation, moves).await
+    }
+
+    /// `input` begins with the old row. If the key changes, it returns the old key and the row to write.
+    fn update(
+        &mut self,
+        relation: &mut Relation,
+        changes: &[Change],
+        input: &[Value],
+    ) -> Result<Option<(Key, Row)>> {
+        let table = &relation.definition;
+        let mut row = input[..table.columns.len()].to_vec();
+        for (index, value) in changes {
+            row[*index] = value.evaluate(input, self.cx.environment)?;
+        }
+        table.check_not_null(&row)?;
+        self.emit(&row)?;
+        let key = table.key_of(input);
+        if key != table.key_of(&row) {
+            return self.reserve(&row).map(|()| Some((key, row)));
+        }
+        relation.write(key, Some(&row)).map(|()| None)
+    }
+
+    /// As in PostgreSQL, keys must be unique after each row.
+    async fn finish_moves(&self, relation: &mut Relation, moves: Vec<(Key, Row)>) -> Result<()> {
+        let keys = moves.iter().map(|(_, row)| relation.definition.key_of(row)).collect();
+        let mut existing = relation.get(self.cx.tx, &keys).await?;
+        for (old_key, row) in moves {
+            let key = relation.definition.key_of(&row);
+            if existing.contains_key(&key) || relation.has_written(&key) {
+                return Err(relation.definition.duplicate(&key));
+            }
+            existing.remove(&old_key);
+            relation.write(old_key, None)?;
+            relation.write(key, Some(&row))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn evaluate(&self, exprs: &[Expr], row: &[Value]) -> Result<Row> {
+        let mut bytes = 0;
+        let values = exprs.iter().map(|expr| {
+            let value = expr.evaluate(row, self.cx.environment)?;
+            bytes += value.memory_bytes();
+            check_limit("bytes in a row", bytes, RESULT_BYTES_MAX).map(|()| value)
+        });
+        values.collect()
+    }
+
+    fn emit(&mut self, row: &[Value]) -> Result<()> {
+        self.row_count += 1;
+        if !self.output.is_empty() {
+            let values = self.evaluate(&self.output, row)?;
+            self.reserve(&values)?;
+            self.result.push(values);
+        }
+        Ok(())
+    }
+
+    fn reserve(&mut self, row: &[Value]) -> Result<()> {
+        self.result_bytes += row.iter().map(Value::memory_bytes).sum::<usize>();
+        check_limit("bytes in a result", self.result_bytes, RESULT_BYTES_MAX)
+    }
+
+    fn matches(&self, row: &[Value]) -> Result<bool> {
+        Ok(self.filter.evaluate(row, self.cx.environment)?.is_true())
+    }
+
+    fn row_bound(&self, bound: &Expr, state: &'static str) -> Result<Option<usize>> {
+        match bound.evaluate(&[], self.cx.environment)? {
+            Value::Integer(count @ 0..) => Ok(Some(count as usize)),
+            Value::Null => Ok(None),
+            _ => fail!(state, "LIMIT and OFFSET must not be negative"),
+        }
+    }
+}
+
+/// The direction of a scan, given the key's columns that have one value and its others.
+fn is_reverse(order: &[(usize, bool)], (fixed, free): (&[usize], &[usize])) -> Result<bool> {
+    let mut order = order.iter().filter(|(column, _)| !fixed.contains(column)).peekable();
+    let is_reverse = order.peek().is_some_and(|first| first.1);
+    if order.zip(free).any(|(item, column)| *item != (*column, is_reverse)) {
+        return unsupported("ORDER BY other than the primary key, in one direction,");
+    }
+    Ok(is_reverse)
+}

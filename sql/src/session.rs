@@ -1,0 +1,197 @@
+//! When a session's transactions begin, fail and end.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use millrace_client::Code;
+use tokio::sync::Notify;
+
+use crate::error::{Error, Result, fail};
+use crate::execute::{self, Description, Reply, Request};
+use crate::settings::Settings;
+use crate::syntax::{Copy, Statement};
+use crate::table::{Catalog, Workspace};
+use crate::transaction::{Then, Transaction};
+use crate::value::Kind;
+
+pub(crate) struct Session {
+    catalog: Arc<Catalog>,
+    timeout: Duration,
+    settings: Settings,
+    /// Outside a block, it lasts until the end of the query or the next Sync.
+    transaction: Option<Transaction>,
+    pub(crate) block: Block,
+    pub(crate) cancel: Arc<Notify>,
+}
+
+/// The state of BEGIN ... COMMIT.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Block {
+    None,
+    Open,
+    Failed,
+}
+
+impl Session {
+    pub(crate) fn new(catalog: Arc<Catalog>, settings: Settings, timeout: Duration) -> Self {
+        Self {
+            catalog,
+            timeout,
+            settings,
+            transaction: None,
+            block: Block::None,
+            cancel: Arc::default(),
+        }
+    }
+
+    /// `then` applies outside a block. After an error, call [`Self::fail`].
+    pub(crate) async fn execute(&mut self, request: Request, mut then: Then) -> Result<Reply> {
+        use Statement::*;
+        self.check_usable(&request.statement)?;
+        match (&*request.statement, self.block) {
+            (Rollback, _) | (Commit, Block::Failed) => {
+                self.block = Block::None;
+                self.transaction = None;
+                return Ok("ROLLBACK".into());
+            }
+            (Commit, _) => {
+                self.block = Block::None;
+                then = Then::Commit;
+            }
+            (Savepoint(_) | Release(_) | RollbackTo(_), Block::None) => {
+                fail!("25P01", "savepoints can only be used in transaction blocks")
+            }
+            (Begin(_) | RollbackTo(_), _) => self.block = Block::Open,
+            (Flush { .. } | DiscardAll, _) if self.transaction.is_some() => {
+                fail!("25001", "this statement cannot run inside a transaction")
+            }
+            (Flush { consumer, tables }, _) => {
+                self.interruptible(Box::pin(self.flush(consumer, tables))).await?
+            }
+            _ => {}
+        }
+        if self.block != Block::None {
+            then = Then::Continue;
+        }
+        let interrupt = self.interrupt();
+        let transaction = self.transaction.get_or_insert_with(|| {
+            Transaction::new(self.catalog.clone(), &self.settings, self.timeout)
+        });
+        let reply = transaction.run(request, then, interrupt).await?;
+        if let Some(ended) = self.transaction.take_if(|_| then == Then::Commit) {
+            self.settings = ended.state.session_settings;
+        }
+        Ok(reply)
+    }
+
+    /// Commits a transaction that is not in a block.
+    pub(crate) async fn sync(&mut self) -> Result<()> {
+        if self.block == Block::None && self.transaction.is_some() {
+            Box::pin(self.execute(Request::new(Statement::Commit, 0), Then::Commit)).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn fail(&mut self) {
+        match self.block {
+            Block::None => self.transaction = None,
+            _ => self.block = Block::Failed,
+        }
+    }
+
+    pub(crate) async fn describe(
+        &self,
+        statement: &Statement,
+        parameters: Vec<Kind>,
+    ) -> Result<Description> {
+        self.check_usable(statement)?;
+        self.interruptible(execute::describe(
+            &self.catalog,
+            self.tables(),
+            self.settings(),
+            statement,
+            parameters,
+        ))
+        .await
+    }
+
+    pub(crate) async fn column_count(&self, copy: &Copy) -> Result<usize> {
+        let mut tables = self.tables();
+        let relation = self.interruptible(tables.open_to_write(&self.catalog, &copy.table)).await?;
+        Ok(relation.definition.targets(&copy.columns)?.len())
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        self.transaction.as_ref().map_or(&self.settings, |of| &of.state.settings)
+    }
+
+    pub(crate) fn check_usable(&self, statement: &Statement) -> Result<()> {
+        if self.block == Block::Failed
+            && !matches!(
+                statement,
+                Statement::Commit | Statement::Rollback | Statement::RollbackTo(_)
+            )
+        {
+            fail!(
+                "25P02",
+                "current transaction is aborted, commands ignored until end of transaction block"
+            );
+        }
+        Ok(())
+    }
+
+    /// It covers the commits of all sessions, because a pool may have used another one.
+    async fn flush(&self, consumer: &str, names: &[String]) -> Result<()> {
+        let db = &self.catalog.db;
+        let version = db.latest_version().await?;
+        let mut tables = self.catalog.typed_tables().await?;
+        if let Some(name) = names.iter().find(|name| tables.iter().all(|of| of.name() != *name)) {
+            fail!("42P01", "relation \"{name}\" does not exist");
+        }
+        tables.retain(|table| names.is_empty() || names.iter().any(|name| name == table.name()));
+        let mut has_cursor = false;
+        for table in &tables {
+            match db.wait_applied(consumer, &[table], version).await {
+                Ok(()) => has_cursor = true,
+                Err(error)
+                    if names.is_empty()
+                        && matches!(error.code(), Code::UnknownCursor | Code::UnknownStream) => {}
+                Err(error) if error.code() == Code::TimedOut => fail!("57014", "{error}"),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if !has_cursor {
+            fail!("42704", "the consumer \"{consumer}\" has no cursor in any table");
+        }
+        Ok(())
+    }
+
+    fn tables(&self) -> Workspace {
+        self.transaction.as_ref().map(|of| of.state.tables.detached()).unwrap_or_default()
+    }
+
+    async fn interruptible<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            biased;
+            result = work => result,
+            error = self.interrupt() => Err(error),
+        }
+    }
+
+    /// Completes when the statement that begins now must stop.
+    pub(crate) fn interrupt(&self) -> impl Future<Output = Error> + use<> {
+        let cancelled = self.cancel.clone().notified_owned();
+        let limit = self.settings().statement_timeout;
+        async move {
+            match limit {
+                None => cancelled.await,
+                Some(limit) => {
+                    if tokio::time::timeout(limit, cancelled).await.is_err() {
+                        return Error::new("57014", "canceling statement due to statement timeout");
+                    }
+                }
+            }
+            Error::new("57014", "canceling statement due to user request")
+        }
+    }
+}

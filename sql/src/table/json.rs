@@ -1,0 +1,101 @@
+//! Rows and keys as the JSON of typed tables.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::Definition;
+use crate::error::{Error, Result, unsupported};
+use crate::value::{Coercion, Kind, Row, Type, Value, Zone};
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+pub(super) fn encode_key(key: &[Value]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(16);
+    out.push(b'[');
+    for (index, value) in key.iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
+        encode(value, &mut out);
+    }
+    out.push(b']');
+    out
+}
+
+pub(super) fn encode_row(table: &Definition, row: &[Value]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(24 * row.len());
+    for (column, value) in table.columns.iter().zip(row) {
+        out.push(if out.is_empty() { b'{' } else { b',' });
+        write(&column.name, &mut out);
+        out.push(b':');
+        encode(value, &mut out);
+    }
+    out.push(b'}');
+    out
+}
+
+pub(super) fn decode_row(table: &Definition, json: &[u8]) -> Result<Row> {
+    let mut members: BTreeMap<Text<'_>, Option<&RawValue>> =
+        serde_json::from_slice(json).map_err(corrupt)?;
+    let mut row = Vec::with_capacity(table.columns.len());
+    for (index, column) in table.columns.iter().enumerate() {
+        row.push(match members.remove(&Text(Cow::Borrowed(&column.name))).flatten() {
+            Some(member) => decode(member.get(), column.of, table.key.contains(&index))?,
+            None => Value::Null,
+        });
+    }
+    // An UPDATE would drop the columns that it does not know.
+    if !members.is_empty() && table.schema.source.is_none() {
+        return Err(Error::outdated(&table.name));
+    }
+    Ok(row)
+}
+
+fn encode(value: &Value, out: &mut Vec<u8>) {
+    match value {
+        Value::Null | Value::Numeric(_) => out.extend(value.to_text(Zone::UTC).bytes()),
+        Value::Boolean(value) => write(value, out),
+        Value::Integer(number) => write(number, out),
+        Value::Real(number) if number.is_finite() => write(number, out),
+        Value::Double(number) if number.is_finite() => write(number, out),
+        Value::Text(text) => write(text, out),
+        Value::Char(text) => write(text.trim_end_matches(' '), out),
+        _ => write(value.to_text(Zone::UTC), out),
+    }
+}
+
+/// It never rounds: other clients may write more digits than SQL's type has, and an UPDATE must keep them.
+fn decode(json: &str, of: Type, is_key: bool) -> Result<Value> {
+    let Text(text) = if json.starts_with('"') {
+        serde_json::from_str(json).map_err(corrupt)?
+    } else {
+        Text(json.into())
+    };
+    let value = match of.kind {
+        Kind::Bytea => return Value::from_hex(text.trim_start_matches("\\x")),
+        // A write would store the row under a second key.
+        Kind::Char if is_key && text.ends_with(' ') => {
+            return unsupported("a char key that is stored with its padding");
+        }
+        kind => Value::from_text(&text, kind, Zone::UTC)?,
+    };
+    if !matches!(of.kind, Kind::Char | Kind::Numeric) {
+        return Ok(value);
+    }
+    Ok(value
+        .clone()
+        .fit(of, Coercion::Assignment)
+        .ok()
+        .filter(|padded| *padded == value)
+        .unwrap_or(value))
+}
+
+fn write(value: impl Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, &value).expect("a vector takes any scalar");
+}
+
+fn corrupt(error: serde_json::Error) -> Error {
+    Error::new("XX001", format!("a stored row is not a JSON object: {error}"))
+}

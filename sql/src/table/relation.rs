@@ -1,0 +1,231 @@
+//! A table as one transaction sees it: the stored rows, with its own changes on top.
+
+use core::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use immutable_chunkmap::map::Map;
+use millrace_client::{Bytes, Range, Transaction};
+
+use super::catalog::Entry;
+use super::json::{decode_row, encode_key, encode_row};
+use super::{Definition, Key, Selection};
+use crate::error::{Result, check_limit};
+use crate::limits::TRANSACTION_BYTES_MAX;
+use crate::value::{Row, Value};
+
+const PAGE_ROWS_MAX: usize = 4096;
+/// From this many keys on, one scan may show that none of them exists.
+const BULK_KEYS_MIN: usize = 32;
+/// From this many on, the scan may also return the rows between them.
+const SCANNED_KEYS_MIN: usize = 1000;
+
+/// Clones share their memory, so a savepoint is cheap.
+#[derive(Clone)]
+pub(crate) struct Relation {
+    pub(crate) definition: Arc<Definition>,
+    /// `None` if the transaction has created it.
+    pub(super) stored: Option<Entry>,
+    is_truncated: bool,
+    /// Each key's last row, or `None` for a delete.
+    writes: Map<Arc<[Value]>, Option<Bytes>, 32>,
+    pub(super) written_bytes: usize,
+    /// Also of the rows that it has overwritten since.
+    pub(super) total_bytes: usize,
+}
+
+impl Relation {
+    pub(super) fn new(definition: Arc<Definition>, stored: Option<Entry>) -> Self {
+        Self {
+            definition,
+            stored,
+            is_truncated: false,
+            writes: Map::new(),
+            written_bytes: 0,
+            total_bytes: 0,
+        }
+    }
+
+    /// The rows that exist under these keys.
+    pub(crate) async fn get(
+        &self,
+        tx: &Transaction,
+        keys: &BTreeSet<Key>,
+    ) -> Result<BTreeMap<Key, Row>> {
+        let mut rows = BTreeMap::new();
+        let mut unknown = Vec::new();
+        for key in keys {
+            match self.writes.get(&key[..]) {
+                Some(Some(json)) => {
+                    drop(rows.insert(key.clone(), decode_row(&self.definition, json)?))
+                }
+                Some(None) => {}
+                None => unknown.push(key),
+            }
+        }
+        let Some(Entry { table, .. }) = self.stored.as_ref().filter(|_| !self.is_truncated) else {
+            return Ok(rows);
+        };
+        if let [first, .., last] = unknown[..]
+            && unknown.len() >= BULK_KEYS_MIN
+        {
+            let rows_max = if unknown.len() < SCANNED_KEYS_MIN { 1 } else { 4 * unknown.len() };
+            if let (mut stored, None) = self.stored_page(tx, &range(first, last), rows_max).await? {
+                rows.extend(unknown.iter().filter_map(|key| stored.remove_entry(*key)));
+                return Ok(rows);
+            }
+        }
+        let encoded = Vec::from_iter(unknown.iter().map(|key| encode_key(key)));
+        for (json, key) in tx.get_many(table, encoded).await?.into_iter().zip(unknown) {
+            if let Some(json) = json {
+                rows.insert(key.clone(), decode_row(&self.definition, &json)?);
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Visits rows in key order. A first page of `wanted_count` rows keeps the conflict range small.
+    pub(crate) async fn scan(
+        &self,
+        tx: &Transaction,
+        selection: Selection,
+        is_reverse: bool,
+        wanted_count: usize,
+        mut visit: impl FnMut(Row) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let mut visit_page = |rows: BTreeMap<Key, Row>| -> Result<_> {
+            let mut rows = rows.into_values();
+            while let Some(row) = if is_reverse { rows.next_back() } else { rows.next() } {
+                if visit(row)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        };
+        let mut ranges = selection.ranges;
+        if ranges
+            .iter()
+            .all(|(first, last)| first.len() == self.definition.key.len() && first == last)
+        {
+            let keys = ranges.into_iter().map(|(key, _)| key).collect();
+            return visit_page(self.get(tx, &keys).await?).map(drop);
+        }
+        if is_reverse {
+            ranges.reverse();
+        }
+        let mut page_rows = wanted_count.clamp(1, PAGE_ROWS_MAX / 16);
+        for (first, last) in ranges {
+            let mut own = self.writes_between(&first, &last);
+            if !is_reverse {
+                own.reverse();
+            }
+            let mut rest =
+                if is_reverse { range(&first, &last).reverse() } else { range(&first, &last) };
+            loop {
+                let (mut rows, end) = self.stored_page(tx, &rest, page_rows).await?;
+                let is_covered = |key: &[Value]| {
+                    end.as_deref()
+                        .is_none_or(|end| if is_reverse { key >= end } else { key <= end })
+                };
+                while let Some((key, json)) = own.pop_if(|(key, _)| is_covered(key)) {
+                    match json {
+                        Some(json) => rows.insert(key.into(), decode_row(&self.definition, json)?),
+                        None => rows.remove(key),
+                    };
+                }
+                if visit_page(rows)?.is_break() {
+                    return Ok(());
+                }
+                let Some(end) = end else { break };
+                rest = rest.after(encode_key(&end));
+                page_rows = PAGE_ROWS_MAX.min(4 * page_rows);
+                // Rows in memory would never let a cancellation in.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Without a row, it deletes the key.
+    pub(crate) fn write(&mut self, key: Key, row: Option<&[Value]>) -> Result<()> {
+        let json = row.map(|row| Bytes::from(encode_row(&self.definition, row)));
+        let key_bytes = encode_key(&key).len();
+        let bytes = |json: &Option<Bytes>| key_bytes + json.as_ref().map_or(0, Bytes::len);
+        self.written_bytes += bytes(&json);
+        self.total_bytes += bytes(&json);
+        self.written_bytes -= self.writes.insert_cow(key.into(), json).as_ref().map_or(0, bytes);
+        check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)
+    }
+
+    pub(crate) fn has_written(&self, key: &[Value]) -> bool {
+        matches!(self.writes.get(key), Some(Some(_)))
+    }
+
+    pub(crate) fn truncate(&mut self) {
+        *self = Self {
+            is_truncated: true,
+            total_bytes: self.total_bytes,
+            ..Self::new(self.definition.clone(), self.stored.take())
+        };
+    }
+
+    pub(super) fn is_altered(&self) -> bool {
+        self.stored.as_ref().is_some_and(|of| !Arc::ptr_eq(&of.definition, &self.definition))
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.stored.is_none() || self.is_truncated || self.written_bytes > 0 || self.is_altered()
+    }
+
+    /// Adds the changes to the cluster's transaction.
+    pub(super) async fn apply(&self, tx: &Transaction) -> Result<()> {
+        let Definition { name, schema, .. } = &*self.definition;
+        let table = match &self.stored {
+            Some(entry) => &entry.table,
+            None => &Box::pin(tx.create_table(name, schema)).await?,
+        };
+        if self.is_altered() {
+            Box::pin(tx.set_schema(table, schema)).await?;
+        }
+        if self.is_truncated && self.stored.is_some() {
+            tx.truncate(table)?;
+        }
+        for (key, json) in &self.writes {
+            match json {
+                Some(json) => tx.put(table, encode_key(key), json)?,
+                None => tx.delete(table, encode_key(key))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn writes_between(&self, first: &[Value], last: &[Value]) -> Vec<(&[Value], &Option<Bytes>)> {
+        let later = self.writes.range(Arc::<[Value]>::from(first)..);
+        later
+            .map(|(key, json)| (&**key, json))
+            .take_while(|(key, _)| key[..last.len()] <= *last)
+            .collect()
+    }
+
+    /// With its last key, if more rows may follow.
+    async fn stored_page(
+        &self,
+        tx: &Transaction,
+        range: &Range,
+        rows_max: usize,
+    ) -> Result<(BTreeMap<Key, Row>, Option<Key>)> {
+        let mut rows = Vec::new();
+        if let Some(entry) = self.stored.as_ref().filter(|_| !self.is_truncated) {
+            for (_, json) in tx.scan(&entry.table, range.clone().limit(rows_max)).await? {
+                let row = decode_row(&self.definition, &json)?;
+                rows.push((self.definition.key_of(&row), row));
+            }
+        }
+        let end = rows.get(rows_max - 1).map(|(key, _)| key.clone());
+        Ok((rows.into_iter().collect(), end))
+    }
+}
+
+fn range(first: &[Value], last: &[Value]) -> Range {
+    Range::starting_at(encode_key(first)).through_prefix(encode_key(last))
+}

@@ -1,0 +1,192 @@
+//! A SQL transaction on the SDK's attempts. Start here to write a frontend of your own.
+//!
+//! Statements read at one version and keep their writes in memory, and the cluster checks those reads when
+//! it commits. After a conflict or a failover, all statements are *replayed* in a new attempt. If each gives
+//! the reply that the client already has, the client would have sent the same statements, so the new attempt
+//! may commit. The SDK allows one only when the last is known not to have committed.
+
+use core::pin::pin;
+use core::time::Duration;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::BytesMut;
+use chrono::{DateTime, NaiveDateTime};
+use millrace_client::{Attempts, RunOptions};
+use ring::digest::{self, SHA256};
+use tokio::time::{Instant, sleep};
+
+use crate::error::{Cause, Error, Result, check_limit};
+use crate::execute::{Context, Reply, Request, State};
+use crate::expr::Environment;
+use crate::limits::HISTORY_BYTES_MAX;
+use crate::random;
+use crate::settings::Settings;
+use crate::table::Catalog;
+
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+pub(crate) struct Transaction {
+    catalog: Arc<Catalog>,
+    timeout: Duration,
+    began: NaiveDateTime,
+    first_settings: Settings,
+    /// The statements that were answered, with digests of their replies.
+    history: Vec<(Step, Digest)>,
+    history_bytes: usize,
+    attempts: Attempts,
+    /// `None` if the next statement needs a replay first.
+    attempt: Option<millrace_client::Transaction>,
+    pub(crate) state: State,
+}
+
+/// What follows a statement, before its reply is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Then {
+    Continue,
+    /// The client has not seen the reply, so a replay may change it.
+    Commit,
+}
+
+struct Step {
+    request: Request,
+    /// Of its new rows: the time and 72 random bits.
+    first_id: u128,
+}
+
+type Digest = [u8; 32];
+
+impl Transaction {
+    pub(crate) fn new(catalog: Arc<Catalog>, settings: &Settings, timeout: Duration) -> Self {
+        Self {
+            attempts: catalog.db.attempts(RunOptions::new()),
+            catalog,
+            timeout,
+            began: DateTime::from_timestamp_micros(now_us() as i64).unwrap_or_default().naive_utc(),
+            first_settings: settings.clone(),
+            history: Vec::new(),
+            history_bytes: 0,
+            attempt: None,
+            state: State::new(settings),
+        }
+    }
+
+    pub(crate) async fn run(
+        &mut self,
+        request: Request,
+        then: Then,
+        interrupt: impl Future<Output = Error>,
+    ) -> Result<Reply> {
+        if then == Then::Continue {
+            check_limit(
+                "bytes of a transaction's statements",
+                self.history_bytes + request.bytes(),
+                HISTORY_BYTES_MAX,
+            )?;
+        }
+        let step = Step { request, first_id: now_us() << 72 | u128::from_le_bytes(random()) >> 56 };
+        let started = Instant::now();
+        let mut interrupt = pin!(interrupt);
+        loop {
+            let mut result = tokio::select! {
+                biased;
+                error = &mut interrupt => Err(error.with(Cause::Other)),
+                result = self.execute(&step) => result,
+            };
+            // A commit is not interrupted, because its outcome would be unknown.
+            if result.is_ok() && then == Then::Commit {
+                match self.commit().await {
+                    Ok(true) => return result,
+                    Ok(false) => continue,
+                    Err(error) => result = Err(error),
+                }
+            }
+            let Err(Error { cause: cause @ (Cause::Transient | Cause::Other), .. }) = result else {
+                self.history_bytes += step.request.bytes();
+                self.history.push((step, digest_of(&result)));
+                return result;
+            };
+            self.attempt = None;
+            self.attempts = self.catalog.db.attempts(RunOptions::new());
+            if cause == Cause::Other || started.elapsed() >= self.timeout {
+                return result;
+            }
+            sleep(started.elapsed().min(PAUSE_MAX)).await;
+        }
+    }
+
+    async fn execute(&mut self, step: &Step) -> Result<Reply> {
+        let tx = match self.attempt.take() {
+            Some(tx) => tx,
+            None => self.replay().await?,
+        };
+        step.execute(&mut self.state, &self.catalog, self.attempt.insert(tx), self.began).await
+    }
+
+    async fn replay(&mut self) -> Result<millrace_client::Transaction> {
+        let tx = self.attempts.begin().await?;
+        let mut state = State::new(&self.first_settings);
+        for (step, sent) in &self.history {
+            match step.execute(&mut state, &self.catalog, &tx, self.began).await {
+                Err(error) if error.cause != Cause::Statement => return Err(error),
+                result if digest_of(&result) == *sent => {}
+                _ => {
+                    let why = "could not serialize access: a concurrent commit has changed an earlier result";
+                    return Err(Error::new("40001", why).with(Cause::Other));
+                }
+            }
+        }
+        self.state = state;
+        Ok(tx)
+    }
+
+    /// Returns false if it needs a replay.
+    async fn commit(&mut self) -> Result<bool> {
+        let tx = self.attempt.take().expect("a statement has just run");
+        if !self.state.tables.is_changed() {
+            return Ok(true);
+        }
+        self.state.tables.apply(&tx).await?;
+        let Some(committed) = self.attempts.finish(Ok(())).await? else { return Ok(false) };
+        self.state.session_settings.commit_version = Some(committed.version);
+        if self.state.tables.outdates_definitions() {
+            Catalog::outlast_leases().await;
+        }
+        Ok(true)
+    }
+}
+
+impl Step {
+    async fn execute(
+        &self,
+        state: &mut State,
+        catalog: &Catalog,
+        tx: &millrace_client::Transaction,
+        now: NaiveDateTime,
+    ) -> Result<Reply> {
+        let environment = &Environment::new(state.settings.zone, now, self.first_id);
+        state.execute(Context { catalog, tx, environment }, &self.request).await
+    }
+}
+
+/// An error counts too: after a savepoint, the client may have acted on it.
+fn digest_of(result: &Result<Reply>) -> Digest {
+    let mut hash = digest::Context::new(&SHA256);
+    match result {
+        Err(error) => hash.update(error.message.as_bytes()),
+        Ok(Reply { tag, fields, rows }) => {
+            hash.update(format!("{tag}{fields:?}").as_bytes());
+            let mut encoded = BytesMut::new();
+            for (value, (_, of)) in rows.iter().flat_map(|row| row.iter().zip(fields)) {
+                encoded.clear();
+                value.write_field(of.kind, None, &mut encoded);
+                hash.update(&encoded);
+            }
+        }
+    }
+    hash.finish().as_ref().try_into().expect("32 bytes")
+}
+
+fn now_us() -> u128 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
+}

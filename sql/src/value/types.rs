@@ -1,0 +1,220 @@
+//! SQL types: their names, their OIDs, and their counterparts in a schema.
+
+use core::fmt;
+
+use millrace_client::DataType;
+use sqlparser::ast::{self, CharacterLength, ExactNumberInfo, TimezoneInfo};
+
+use self::Kind::*;
+use crate::error::{Result, fail, unsupported};
+
+/// Among numbers, strings and dates, each converts implicitly to the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// A literal or parameter that takes its type from its use.
+    Unknown,
+    Boolean,
+    Smallint,
+    Integer,
+    Bigint,
+    Numeric,
+    Real,
+    Double,
+    Varchar,
+    Char,
+    Text,
+    Bytea,
+    Date,
+    Timestamp,
+    Timestamptz,
+    Time,
+    Uuid,
+    Json,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Type {
+    pub(crate) kind: Kind,
+    /// A string's characters, a numeric's digits, or the digits of a second's fraction.
+    pub(crate) limit: Option<u32>,
+    pub(crate) scale: u32,
+}
+
+/// Name, OID and size in `pg_type`, in the order of [`Kind`].
+const PG_TYPES: [(Kind, &str, u32, i16); 18] = [
+    (Unknown, "unknown", 705, -2),
+    (Boolean, "bool", 16, 1),
+    (Smallint, "int2", 21, 2),
+    (Integer, "int4", 23, 4),
+    (Bigint, "int8", 20, 8),
+    (Numeric, "numeric", 1700, -1),
+    (Real, "float4", 700, 4),
+    (Double, "float8", 701, 8),
+    (Varchar, "varchar", 1043, -1),
+    (Char, "bpchar", 1042, -1),
+    (Text, "text", 25, -1),
+    (Bytea, "bytea", 17, -1),
+    (Date, "date", 1082, 4),
+    (Timestamp, "timestamp", 1114, 8),
+    (Timestamptz, "timestamptz", 1184, 8),
+    (Time, "time", 1083, 8),
+    (Uuid, "uuid", 2950, 16),
+    (Json, "json", 114, -1),
+];
+const CHARS_MAX: u64 = 10 << 20;
+/// Padding takes memory that no stored size bounds.
+const PADDED_CHARS_MAX: u64 = 1024;
+const PRECISION_MAX: u64 = 1000;
+
+impl Kind {
+    pub(crate) fn from_oid(oid: u32) -> Result<Self> {
+        match PG_TYPES.iter().find(|of| of.2 == oid || oid == 0) {
+            Some(found) => Ok(found.0),
+            None => unsupported(format!("a parameter of the type with OID {oid}")),
+        }
+    }
+
+    pub(crate) const fn oid(self) -> u32 {
+        PG_TYPES[self as usize].2
+    }
+
+    pub(crate) const fn size(self) -> i16 {
+        PG_TYPES[self as usize].3
+    }
+
+    pub(crate) const fn is_integer(self) -> bool {
+        matches!(self, Smallint | Integer | Bigint)
+    }
+
+    /// The preferred kind among those that it compares with.
+    pub(crate) const fn category(self) -> Self {
+        match self {
+            Smallint | Integer | Bigint | Numeric | Real => Double,
+            Varchar | Char => Text,
+            Date | Timestamp => Timestamptz,
+            other => other,
+        }
+    }
+}
+
+impl Type {
+    pub(crate) fn from_sql(sql: &ast::DataType) -> Result<Self> {
+        use ast::DataType as Sql;
+        let limited = |kind: Kind, limit: u64, max: u64, scale: u32| match limit {
+            1.. if limit <= max => Ok(Self { kind, limit: Some(limit as u32), scale }),
+            _ => fail!("22023", "the length of {sql} must be between 1 and {max}"),
+        };
+        let string = |kind: Kind, length: &_| match length {
+            None => Ok(Self { limit: (kind == Char).then_some(1), ..kind.into() }),
+            Some(CharacterLength::IntegerLength { length, unit: None }) => {
+                if kind == Char && *length > PADDED_CHARS_MAX {
+                    return unsupported(format!("char of over {PADDED_CHARS_MAX} characters"));
+                }
+                limited(kind, *length, CHARS_MAX, 0)
+            }
+            _ => unsupported(format!("the type {sql}")),
+        };
+        let time = |kind: Kind, digits: &Option<u64>| Self {
+            limit: digits.map(|of| of.min(6) as u32),
+            ..kind.into()
+        };
+        Ok(match sql {
+            Sql::Bool | Sql::Boolean => Boolean.into(),
+            Sql::SmallInt(None) | Sql::Int2(None) => Smallint.into(),
+            Sql::Int(None) | Sql::Integer(None) | Sql::Int4(None) => Integer.into(),
+            Sql::BigInt(None) | Sql::Int8(None) => Bigint.into(),
+            Sql::Real | Sql::Float4 => Real.into(),
+            Sql::DoublePrecision | Sql::Float8 | Sql::Float(ExactNumberInfo::None) => Double.into(),
+            Sql::Numeric(digits) | Sql::Decimal(digits) | Sql::Dec(digits) => match *digits {
+                ExactNumberInfo::None => Numeric.into(),
+                ExactNumberInfo::Precision(all) => limited(Numeric, all, PRECISION_MAX, 0)?,
+                ExactNumberInfo::PrecisionAndScale(all, scale) if scale as u64 <= all => {
+                    limited(Numeric, all, PRECISION_MAX, scale as u32)?
+                }
+                _ => return unsupported(format!("the scale of {sql}")),
+            },
+            Sql::Varchar(length) | Sql::CharacterVarying(length) => string(Varchar, length)?,
+            Sql::Char(length) | Sql::Character(length) => string(Char, length)?,
+            Sql::Text => Text.into(),
+            Sql::Bytea => Bytea.into(),
+            Sql::Date => Date.into(),
+            Sql::Time(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
+                time(Time, digits)
+            }
+            Sql::Timestamp(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
+                time(Timestamp, digits)
+            }
+            Sql::Timestamp(digits, _) => time(Timestamptz, digits),
+            Sql::Uuid => Uuid.into(),
+            Sql::JSON => Json.into(),
+            _ => return unsupported(format!("the type {sql}")),
+        })
+    }
+
+    pub(crate) fn from_schema(stored: &DataType) -> Result<Self> {
+        match *stored {
+            DataType::Decimal(Some((all, scale))) => {
+                Ok(Self { kind: Numeric, limit: Some(all), scale })
+            }
+            DataType::Text(limit @ Some(_)) => Ok(Self { limit, ..Varchar.into() }),
+            _ => PG_TYPES
+                .iter()
+                .map(|of| Self::from(of.0))
+                .rfind(|of| of.to_schema() == *stored)
+                .map_or_else(|| unsupported(format!("the type {stored}")), Ok),
+        }
+    }
+
+    pub(crate) fn to_schema(self) -> DataType {
+        match self.kind {
+            Boolean => DataType::Boolean,
+            Smallint => DataType::Smallint,
+            Integer => DataType::Integer,
+            Bigint => DataType::Bigint,
+            Numeric => DataType::Decimal(self.limit.map(|all| (all, self.scale))),
+            Real => DataType::Real,
+            Double => DataType::Double,
+            Unknown | Varchar | Char | Text => DataType::Text(self.limit),
+            Bytea => DataType::Bytes,
+            Date => DataType::Date,
+            Timestamp => DataType::Timestamp,
+            Timestamptz => DataType::Timestamptz,
+            Time => DataType::Time,
+            Uuid => DataType::Uuid,
+            Json => DataType::Json,
+        }
+    }
+
+    /// PostgreSQL's `atttypmod`.
+    pub(crate) const fn modifier(self) -> i32 {
+        match (self.kind, self.limit) {
+            (_, None) => -1,
+            (Numeric, Some(all)) => (all << 16 | self.scale) as i32 + 4,
+            (Varchar | Char, Some(length)) => length.wrapping_add(4) as i32,
+            (_, Some(digits)) => digits as i32,
+        }
+    }
+}
+
+impl From<Kind> for Type {
+    fn from(kind: Kind) -> Self {
+        Self { kind, limit: None, scale: 0 }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(PG_TYPES[*self as usize].1)
+    }
+}
+
+impl fmt::Display for Type {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.kind, self.limit) {
+            (kind, None) => write!(f, "{kind}"),
+            (Numeric, Some(all)) => write!(f, "numeric({all},{})", self.scale),
+            (Char, Some(length)) => write!(f, "char({length})"),
+            (kind, Some(limit)) => write!(f, "{kind}({limit})"),
+        }
+    }
+}
