@@ -139,10 +139,11 @@ class Millrace:
 
 
 @cache
-def binary(profile: str) -> Path:
+def binary(profile: str, package: str = "millrace") -> Path:
+    """Other programs are expected beside a prebuilt node."""
     if prebuilt := os.environ.get("MILLRACE_BINARY"):
-        return Path(prebuilt)
-    return build("millrace", profile)
+        return Path(prebuilt) if package == "millrace" else Path(prebuilt).with_name(package)
+    return build(package, profile)
 
 
 def build(package: str, profile: str, *options: str) -> Path:

@@ -1,0 +1,112 @@
+"""pgbench through two SQL frontends on three nodes, with kills, while Flink sums its four tables.
+
+The history must grow by the acknowledged transactions, plus at most one for each client that was cut off.
+"""
+
+import json
+import re
+import subprocess
+import time
+from collections import Counter
+from itertools import groupby
+
+from interop.engines.flink import connector_jar
+from interop.engines.flink_cluster import FlinkCluster, catalog
+from interop.engines.postgres import find_programs
+from interop.harness import DIE_WITH_PARENT, HANG_SECONDS, Context, expect, wait_until
+from interop.millrace import Millrace
+from interop.sql.frontend import Frontend, program
+
+SUMS = {"accounts": "abalance", "tellers": "tbalance", "branches": "bbalance", "history": "delta"}
+SECONDS = 10
+FIGURES = {"acknowledged": r"actually processed: (\d+)", "failed": r"failed transactions: (\d+)"}
+
+
+def check(context: Context) -> str:
+    cluster = Millrace(context, 3, gateway=False, api=True, profile="release")
+    frontends = [Frontend(context, cluster, profile="release") for _ in range(2)]
+    program("pgbench", "-i", frontends[0].url)
+    flink = FlinkCluster(context, connector_jar())
+    rows = " UNION ALL ".join(
+        f"SELECT '{name}' AS name, {n} AS n FROM pgbench_{name}" for name, n in SUMS.items()
+    )
+    script = "CREATE TABLE sums (name STRING PRIMARY KEY NOT ENFORCED, total INT);\n"
+    script += f"INSERT INTO sums SELECT name, SUM(n) FROM ({rows}) GROUP BY name"
+    job = flink.run(catalog(cluster) + script, {"execution.checkpointing.interval": "500 ms"})
+    wait_until("the first sums", lambda: flink.state(job) and commits(cluster), pause=1)
+    calm: Counter[str] = Counter()
+    with_kills: Counter[str] = Counter()
+    for node, mode in enumerate(("simple", "extended", "prepared"), 1):
+        calm += Load(frontends, mode).finish()
+        load = Load(frontends, mode)
+        cluster.kill(node)
+        time.sleep(SECONDS / 3)
+        cluster.restart(node)
+        with_kills += load.finish()
+        cluster.wait_until_replicated()
+        load = Load(frontends, mode)
+        frontends[node % 2].kill()
+        frontends[node % 2].start()
+        with_kills += load.finish()
+    expect(not calm["cut off"] and calm["failed"] * 1000 < calm["acknowledged"], f"without kills: {calm}")
+    total = sum(row[-1] for row in history(frontends[0]))
+    wait_until("the last sums", lambda: flink.state(job) and commits(cluster)[-1] == total, pause=1)
+    return (
+        f"without kills {calm['failed']} of {calm['acknowledged']:,} transactions failed; "
+        f"over kills of 3 nodes and 3 frontends, {with_kills['acknowledged']:,} are there once "
+        f"and {with_kills['cut off']} clients were cut off; "
+        f"Flink's sums agree in all {len(commits(cluster))} commits"
+    )
+
+
+class Load:
+    """Four clients on each frontend."""
+
+    def __init__(self, frontends: list[Frontend], mode: str) -> None:
+        self.frontend = frontends[0]
+        self.before = len(history(self.frontend))
+        command = [
+            *DIE_WITH_PARENT,
+            str(find_programs() / "pgbench"),
+            "-n",
+            "-c4",
+            f"-T{SECONDS}",
+            f"-M{mode}",
+            "--random-seed=rand",
+        ]
+        self.runs = [
+            subprocess.Popen(
+                [*command, each.url], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+            )
+            for each in frontends
+        ]
+        time.sleep(SECONDS / 3)
+
+    def finish(self) -> Counter[str]:
+        output = "".join(run.communicate(timeout=HANG_SECONDS)[0] for run in self.runs)
+        counts = Counter(
+            {name: sum(map(int, re.findall(pattern, output))) for name, pattern in FIGURES.items()}
+        )
+        counts["cut off"] = len(set(re.findall(r"client \d+ .*aborted", output)))
+        extra = len(history(self.frontend)) - self.before - counts["acknowledged"]
+        expect(counts["acknowledged"] and 0 <= extra <= counts["cut off"], f"{extra} extra rows:\n{output}")
+        return counts
+
+
+def history(frontend: Frontend) -> list[tuple[int, ...]]:
+    with frontend.connect() as session:
+        rows = session.execute("SELECT mtime, aid, delta FROM pgbench_history").fetchall()
+    expect(len(set(rows)) == len(rows), "a transaction was repeated")
+    return rows
+
+
+def commits(cluster: Millrace) -> list[int]:
+    """The total after each of Flink's commits."""
+    records = map(json.loads, cluster.cli("pull", "sums", "-o", "json").splitlines())
+    sums = dict.fromkeys(SUMS, 0)
+    totals = []
+    for _, commit in groupby(records, lambda record: record["version"]):
+        sums.update(json.loads(record["value"]).values() for record in commit)
+        expect(len(set(sums.values())) == 1, f"a commit has {sums}")
+        totals.append(sums["history"])
+    return totals

@@ -1,0 +1,1 @@
+"""Shared by the checks of the SQL frontend."""
