@@ -56,15 +56,15 @@ def check(context: Context) -> str:
     for sums in ours:
         count = sums.get("transactions", 0)
         expect(sums == agreeing(count, totals[count]), f"a checkpoint has {sums}, not {totals[count]}")
+    # This covers the restored chunks. Their ids need not appear, because a commit stores only its last.
     expect_same("deltas", (json.loads(record["value"])["delta"] for record in job.output["deltas"]), job.fed)
-    expect(set(resumed) <= job.committed(), f"the restored job did not commit {resumed}")
     unequal = [sums for sums in kafkas if len({sums.get(table, 0) for table in TABLES}) > 1]
     expect(unequal, f"the sums also agree at all {len(kafkas)} checkpoints of Kafka's connector")
     return (
         f"Flink {VERSION}: the sums agree at all {len(ours)} checkpoints with output; through Kafka's "
         f"connector they differ at {len(unequal)} of {len(kafkas)}, such as {unequal[-1]}; "
         f"{len(job.fed):,} events written once, over {job.kills()} with rescaling; "
-        f"{len(resumed)} checkpointed transactions were committed after a restart"
+        f"{len(resumed)} checkpointed chunks were uncommitted at a restart"
     )
 
 

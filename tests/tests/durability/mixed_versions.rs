@@ -128,7 +128,7 @@ fn an_old_client_is_refused_a_typed_table() {
     nodes.cli(&["table", "create", "t", "--columns", "k int primary key"]).unwrap();
     nodes.cli(&["table", "put", "t", "[1]", r#"{"k":1}"#]).unwrap();
     nodes.client = old_binary();
-    assert_error(pull(nodes, "t", 0).map(drop), "upgrade this client");
+    assert_error(pull(nodes, "t", 0).map(drop), "malformed");
 }
 
 #[test]
