@@ -11,13 +11,14 @@ use crate::error::{Error, Result, check_limit, fail, unsupported};
 use crate::limits::{EXPRESSION_TOKENS_MAX, NESTING_MAX, STATEMENT_BYTES_MAX};
 
 /// PostgreSQL's statements that `sqlparser` may not know, whole or in part.
-const OTHER_COMMANDS: &str = "alter analyze call checkpoint close cluster comment copy create declare discard do drop \
-    execute explain fetch grant import listen load lock merge move notify prepare reassign refresh reindex \
-    revoke security set table vacuum with";
+const OTHER_COMMANDS: &str = "alter analyze call checkpoint close cluster comment copy create \
+    declare discard do drop execute explain fetch grant import listen load lock merge move notify \
+    prepare reassign refresh reindex revoke security set table vacuum with";
 const OTHER_CLAUSES: &str = "deferrable for like using without";
-const RESERVED: &str = "all and as check constraint create cross default distinct except fetch for foreign from full \
-    group having inner intersect into join left like limit natural not null offset on only or order primary \
-    returning right select table tablesample union unique user using where window with";
+const RESERVED: &str = "all and as check constraint create cross default distinct except fetch \
+    for foreign from full group having inner intersect into join left like limit natural not null \
+    offset on only or order primary returning right select table tablesample union unique user \
+    using where window with";
 
 pub(super) struct Parser<'a> {
     pub(super) tokens: Tokens<'static>,
