@@ -37,7 +37,8 @@ def check(context: Context) -> str:
     calm: Counter[str] = Counter()
     with_kills: Counter[str] = Counter()
     for node, mode in enumerate(("simple", "extended", "prepared"), 1):
-        calm += Load(frontends, mode).finish()
+        # A fixed count, so that a slow host has a large enough sample too.
+        calm += Load(frontends, mode, "-t150").finish()
         load = Load(frontends, mode)
         cluster.kill(node)
         time.sleep(SECONDS / 3)
@@ -62,7 +63,7 @@ def check(context: Context) -> str:
 class Load:
     """Four clients on each frontend."""
 
-    def __init__(self, frontends: list[Frontend], mode: str) -> None:
+    def __init__(self, frontends: list[Frontend], mode: str, length: str = f"-T{SECONDS}") -> None:
         self.frontend = frontends[0]
         self.before = len(history(self.frontend))
         command = [
@@ -70,7 +71,7 @@ class Load:
             str(find_programs() / "pgbench"),
             "-n",
             "-c4",
-            f"-T{SECONDS}",
+            length,
             f"-M{mode}",
             "--random-seed=rand",
         ]
