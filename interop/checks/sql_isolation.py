@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from interop.harness import Context, expect_same
 from interop.millrace import Millrace
-from interop.sql.frontend import Frontend, expect_outcome, outcome
+from interop.sql.frontend import Connection, Frontend, expect_outcome, outcome
 
 SUITES = {"quick", "all"}
 CALLERS = 64
@@ -114,7 +114,19 @@ def check(context: Context) -> str:
         numbers = sorted(number for taken in pool.map(take_numbers, range(CALLERS)) for number in taken)
     expect_same("the counter's values", numbers, range(11, 11 + 3 * CALLERS))
     if not context.short:
-        sessions[0].execute("BEGIN; " + ADD(2))
-        node.servers[1].process.send_signal(signal.SIGSTOP)
-        expect_outcome(sessions[0], "COMMIT", "08007")
+        commit_to_stopped_node(node, sessions)
     return f"{len(HISTORIES)} histories are serializable; {CALLERS} callers on one row had no error"
+
+
+def commit_to_stopped_node(node: Millrace, sessions: list[Connection]) -> None:
+    """A commit on a contended table may wait for the node before it is sent. It is then safe to retry."""
+    sessions[0].execute("BEGIN; " + ADD(2))
+    sessions[1].execute("BEGIN; INSERT INTO own_0 VALUES (1)")
+    node.servers[1].process.send_signal(signal.SIGSTOP)
+    with ThreadPoolExecutor() as pool:
+        contended = pool.submit(outcome, sessions[0], "COMMIT")
+        expect_outcome(sessions[1], "COMMIT", "08007")
+    node.servers[1].process.send_signal(signal.SIGCONT)
+    if contended.result() != "08007":
+        expect_same("the SQLSTATE", [contended.result()], ["57P03"])
+        expect_outcome(sessions[0], ADD(2) + " RETURNING n", [(21,)])
