@@ -80,6 +80,7 @@ mod register_client;
 mod register_repair;
 mod replicas;
 mod settings;
+mod stalls;
 mod timeouts;
 mod watch;
 
@@ -105,6 +106,7 @@ use register_client::RegisterClient;
 use register_repair::RegisterRepair;
 use replicas::Replicas;
 use settings::Warnings;
+use stalls::Stalls;
 use timeouts::Timeouts;
 
 pub use history::Recovery;
@@ -256,6 +258,7 @@ pub struct Leader {
     cluster: Cluster,
     phase: Phase,
     timeouts: Timeouts,
+    stalls: Stalls,
     /// The epoch that this leader has claimed; ZERO before the first claim.
     epoch: Epoch,
     register: RegisterClient,
@@ -313,6 +316,7 @@ impl Leader {
             cluster: Cluster::new(topology),
             phase: Phase::Idle,
             timeouts: Timeouts::default(),
+            stalls: Stalls::default(),
             epoch: Epoch::ZERO,
             register: RegisterClient::default(),
             repair: RegisterRepair::default(),

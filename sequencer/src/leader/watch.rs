@@ -12,6 +12,7 @@
 //! complete. Instead, the leader polls at once. It marks a peer without heartbeats as *doubted*, and polls at
 //! shorter intervals until that peer responds.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use common::connectivity::SILENT_TICKS_MAX;
@@ -178,8 +179,10 @@ impl Leader {
         let is_proxy = self.plan.as_ref().is_some_and(|plan| plan.proxies.contains(&from));
         if is_proxy && matches!(self.phase, Phase::Serving) {
             cx.mark(Mark::PipelineStalled);
-            self.liveness.shun(from.node);
-            self.recover(cx, "pipeline_stalled");
+            if self.stalls.note_report(cx.now, Duration::from_millis(cx.knobs.stall_ms)) {
+                self.liveness.shun(from.node);
+                self.recover(cx, "pipeline_stalled");
+            }
         }
     }
 }
