@@ -33,6 +33,7 @@
 //!   the resolvers check the later ones.
 //! - Any other transaction must keep its read version, at which the old id would conflict with the fence.
 //!   It gets a new id if the session chose the old one. With a caller's id, it fails as a conflict.
+//!   If that version has left the conflict window, it fails as too old.
 //! - A transaction in an ordered lane is not resent, and fails with `lane_broken`.
 //!
 //! A request carries the epoch in which it was first sent. A refusal for the wrong epoch, or a negative
@@ -52,7 +53,7 @@ use core::time::Duration;
 use common::message::{CommitOutcome, CommitReply, Message};
 use common::{
     Class, Code, Cx, Endpoint, Epoch, IdempotencyId, InjectedBug, LIFE_VERSIONS_MAX, Refusal,
-    RequestId, Time,
+    RequestId, Time, Version,
 };
 
 use self::state::{Commit, Phase, Sent};
@@ -398,17 +399,13 @@ impl Session {
                 self.finish_commit(cx, key, Err(Error::Retry { refusal, conflicts }));
             }
             CommitOutcome::TooOld { version } => {
-                let detail = format!(
-                    "read version {} is outside the conflict window (life_versions) at {version}",
-                    commit.request.read_version
-                );
+                let error = too_old(commit.request.read_version, version);
                 if commit.pinned {
-                    let error = Error::new(Code::TooOld, detail);
                     return self.finish_commit(cx, key, Err(error));
                 }
                 // Only the id was read, so any newer version will do.
                 self.newest = None;
-                self.again(cx, key, Refusal::new(Code::TooOld, detail));
+                self.again(cx, key, error.refusal().clone());
             }
             CommitOutcome::Refused(refusal) => {
                 if self.cluster.note_refusal(&refusal) {
@@ -514,4 +511,11 @@ impl Session {
 fn patience(cx: &Cx<'_>, commit: &Commit) -> Duration {
     let bytes_ms = commit.bytes * 1000 / BYTES_PER_SECOND_MIN;
     Duration::from_millis(patience_ms(cx, commit.timeouts) + bytes_ms)
+}
+
+fn too_old(read_version: Version, at: Version) -> Error {
+    let detail = format!(
+        "read version {read_version} is outside the conflict window (life_versions) at {at}"
+    );
+    Error::new(Code::TooOld, detail)
 }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::message::{CommitOutcome, FoundId, FoundSection, IdFound, Message};
-use common::{Class, Code, Cx, IdempotencyId, Mark, Position, Time, Version};
+use common::{Class, Code, Cx, IdempotencyId, LIFE_VERSIONS_MAX, Mark, Position, Time, Version};
 
-use super::ATTEMPTS_MAX;
 use super::state::{Phase, Sent};
+use super::{ATTEMPTS_MAX, too_old};
 use crate::session::ids::{Item, Key, Owner};
 use crate::session::lane::broken;
 use crate::session::request::state::{Ask, Reply};
@@ -178,12 +178,17 @@ impl Session {
             let detail = "the response was lost, and the transaction did not commit";
             return self.finish_commit(cx, key, Err(Error::new(Code::Conflict, detail)));
         }
+        let read_version = commit.request.read_version;
+        // A proxy would check all its records before the resolvers refuse it.
+        if commit.pinned && read_version < reply.through.minus_saturating(LIFE_VERSIONS_MAX) {
+            return self.finish_commit(cx, key, Err(too_old(read_version, reply.through)));
+        }
         commit.is_in_doubt = false;
         if commit.pinned {
             // A fence may have written the old id above the read version. No other call knows the new id.
             commit.request.id = Some(IdempotencyId::generated(cx.rng.bytes16()));
             commit.fenced = false;
-            commit.absent_through = commit.request.read_version;
+            commit.absent_through = read_version;
         } else {
             commit.request.read_version = reply.through;
         }

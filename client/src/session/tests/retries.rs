@@ -44,3 +44,22 @@ fn a_retry_that_wakes_after_the_deadline_fails_with_its_refusal() {
     fake.now = fake.now.plus(Duration::from_millis(fake.knobs.client_timeout_ms));
     assert_eq!(error(&mut fake, 1).code(), Code::Overloaded);
 }
+
+#[test]
+fn a_lost_commit_is_not_sent_again_once_its_reads_are_too_old() {
+    let mut fake = Fake::connected(19);
+    let mut transaction = line();
+    transaction.read_version(read_version(&mut fake)).read_point(b"k").append(A, vec![0; 2000]);
+    fake.lose = vec!["CommitRequest"];
+    commit(&mut fake, 1, transaction);
+    while !fake.lose.is_empty() {
+        assert!(fake.tick());
+    }
+    fake.recover();
+    while count(&fake, "FindId") == 0 {
+        assert!(fake.tick());
+    }
+    let sent = count(&fake, "CommitRequest");
+    assert_eq!(error(&mut fake, 1).code(), Code::TooOld);
+    assert_eq!(count(&fake, "CommitRequest"), sent);
+}
