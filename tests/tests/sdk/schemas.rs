@@ -128,6 +128,23 @@ fn a_transaction_replaces_a_table_in_one_version() {
     });
 }
 
+#[test]
+fn a_deletion_that_outlasts_a_restart_notices_a_new_column() {
+    with_node(async |node, db| {
+        let table = with_keys(&db, &[]).await;
+        let mut attempts = db.attempts(millrace_client::RunOptions::new());
+        attempts.begin().await.unwrap().delete_table(&table).await.unwrap();
+        db.set_schema(table.stream(), &format!("{COLUMNS}, m text").parse().unwrap())
+            .await
+            .unwrap();
+        node.kill();
+        node.start_again();
+        assert!(attempts.finish(Ok(())).await.unwrap().is_none());
+        let again = attempts.begin().await.unwrap().delete_table(&table).await;
+        assert_eq!(code(again), Code::SchemaMismatch);
+    });
+}
+
 async fn with_keys(db: &Database, keys: &[&str]) -> Table {
     let table = db.typed_table("t", &COLUMNS.parse().unwrap()).await.unwrap();
     for key in keys {

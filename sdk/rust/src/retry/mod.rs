@@ -443,7 +443,7 @@ impl Drop for Attempts {
 
 impl Failure {
     fn conflict(mut error: Error, buffer: &Buffer, lost: &[(&ConflictRange, &Read)]) -> Self {
-        error.conflicts = lost.iter().map(|(_, read)| read.name.clone()).collect();
+        error.conflicts = lost.iter().map(|(_, read)| read.to_conflict()).collect();
         let hot = lost.iter().map(|(range, _)| *range).find(|range| buffer.writes_within(range));
         Self { error, hot: hot.cloned() }
     }

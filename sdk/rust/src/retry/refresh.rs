@@ -77,10 +77,12 @@ async fn check(
         Vec::from_iter(ends.filter_map(|(index, range)| Some((index, range.ended_stream()?))));
     let streams = Vec::from_iter(ends.iter().map(|(_, id)| *id).chain(tables.iter().copied()));
     let selectors = streams.iter().copied().map(Selector::Deleted);
+    let selectors = selectors.chain(buffer.deleted.iter().map(|table| Selector::Id(table.id)));
     let selectors = selectors.chain(buffer.created.first().map(|_| Selector::Last)).collect();
     let is_gone = |catalog: &Catalog| {
         streams.iter().any(|id| catalog.is_deleted(*id))
             || catalog.forks().any(|fork| fork.version > after)
+            || buffer.deleted.iter().any(|table| catalog.schema(table.id) != table.schema.as_ref())
             // Ids must commit in ascending order.
             || buffer.created.first().is_some_and(|id| catalog.last_id() >= Some(*id))
     };

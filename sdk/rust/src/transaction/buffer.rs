@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use client::{conflict_key, conflict_key_end};
 use common::message::{Row, RowQuery};
+use common::schema::key;
 use common::table::TTL_HEADER;
 
 use super::ReadRange;
@@ -37,7 +38,8 @@ pub(crate) struct Buffer {
     pub(crate) tables_with_ttl: BTreeMap<StreamId, Table>,
     /// Consecutive ids.
     pub(crate) created: Vec<StreamId>,
-    pub(super) deleted: Vec<StreamId>,
+    /// With their schemas, which must not change before the commit.
+    pub(crate) deleted: Vec<Stream>,
     /// The deleted and the truncated tables.
     pub(super) unreadable: Vec<StreamId>,
     pub(crate) has_marks: bool,
@@ -45,7 +47,9 @@ pub(crate) struct Buffer {
 
 #[derive(Clone)]
 pub(crate) struct Read {
-    pub(crate) name: Conflict,
+    /// With keys as they are stored.
+    name: Conflict,
+    is_typed: bool,
     /// The stored rows in its range.
     pub(crate) row_count: usize,
 }
@@ -115,20 +119,18 @@ impl Buffer {
     }
 
     pub(super) fn read(&mut self, table: &Stream, range: ReadRange, row_count: usize) {
-        let shown = |key| table.shown_key(key);
+        let is_typed = table.key_schema().is_some();
         let (id, table) = (table.id, table.name.clone());
         let (range, name) = match range {
-            ReadRange::Key(key) => (
-                ConflictRange::point(conflict_key(id, &key)),
-                Conflict::Key { table, key: shown(key) },
-            ),
+            ReadRange::Key(key) => {
+                (ConflictRange::point(conflict_key(id, &key)), Conflict::Key { table, key })
+            }
             ReadRange::Between(begin, Some(end)) if end <= begin => return,
-            ReadRange::Between(begin, end) => (
-                conflict_range(id, &begin, end.as_deref()),
-                Conflict::Range { table, begin: shown(begin), end: end.map(shown) },
-            ),
+            ReadRange::Between(begin, end) => {
+                (conflict_range(id, &begin, end.as_deref()), Conflict::Range { table, begin, end })
+            }
         };
-        self.reads.insert(range, Read { name, row_count });
+        self.reads.insert(range, Read { name, is_typed, row_count });
     }
 
     pub(super) fn write(&mut self, table: StreamId, key: Bytes, value: Option<Bytes>) {
@@ -158,7 +160,7 @@ impl Buffer {
     ) -> Offset {
         if isolation == Isolation::Serializable {
             let name = Conflict::NextOffset(stream.name.clone());
-            self.reads.insert(ConflictRange::end_of(stream.id), Read { name, row_count: 0 });
+            self.reads.insert(ConflictRange::end_of(stream.id), Read::without_rows(name));
         }
         stored.plus(self.request.record_count_of(stream.id))
     }
@@ -178,15 +180,15 @@ impl Buffer {
     }
 
     /// Its readers conflict, as after a truncate.
-    pub(super) fn delete_table(&mut self, table: StreamId) {
-        conflict_range(table, b"", None).declare_write(&mut self.request);
-        self.deleted.push(table);
-        self.unreadable.push(table);
+    pub(super) fn delete_table(&mut self, table: &Stream) {
+        conflict_range(table.id, b"", None).declare_write(&mut self.request);
+        self.deleted.push(table.clone());
+        self.unreadable.push(table.id);
     }
 
     /// The rows would be deleted with the table, whichever call came first.
     pub(super) fn check_deletions(&self) -> Result<()> {
-        if self.deleted.iter().any(|table| self.request.record_count_of(*table) > 0) {
+        if self.deleted.iter().any(|table| self.request.record_count_of(table.id) > 0) {
             return Err(Error::new(
                 Code::Malformed,
                 "a transaction cannot write a table that it deletes",
@@ -213,7 +215,7 @@ impl Buffer {
         }
         self.reads.insert(
             ConflictRange::point(lock_key(&name)),
-            Read { name: Conflict::Lock(name), row_count: 0 },
+            Read::without_rows(Conflict::Lock(name)),
         );
         Ok(())
     }
@@ -266,6 +268,24 @@ impl Buffer {
 
     fn writes_in(&self, range: &ConflictRange) -> impl Iterator<Item = &(Bytes, Option<Bytes>)> {
         self.writes.range::<Vec<u8>, _>(range.bounds()).map(|(_, row)| row)
+    }
+}
+
+impl Read {
+    const fn without_rows(name: Conflict) -> Self {
+        Self { name, is_typed: false, row_count: 0 }
+    }
+
+    /// With keys as users write them.
+    pub(crate) fn to_conflict(&self) -> Conflict {
+        let shown = |key: Bytes| if self.is_typed { key::to_json(&key) } else { key };
+        match self.name.clone() {
+            Conflict::Key { table, key } => Conflict::Key { table, key: shown(key) },
+            Conflict::Range { table, begin, end } => {
+                Conflict::Range { table, begin: shown(begin), end: end.map(shown) }
+            }
+            other => other,
+        }
     }
 }
 

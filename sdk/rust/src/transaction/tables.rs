@@ -10,7 +10,8 @@ use crate::{Code, Error, Result, Schema, Stream, StreamId, Table};
 
 impl Transaction {
     /// Creates a [typed table](crate::Database::typed_table) with the commit. The name must be free, or that
-    /// of a table which this transaction has deleted. The result serves only this attempt's writes.
+    /// of a table which this transaction has deleted. The result serves only this attempt's writes,
+    /// which cannot have a TTL.
     pub async fn create_table(&self, name: &str, schema: &Schema) -> Result<Table> {
         let db = &self.attempt.db;
         self.keep_error(check_name(name).map_err(Error::from))?;
@@ -18,7 +19,7 @@ impl Transaction {
         let selectors =
             vec![Selector::Name(name.into()), Selector::DeletedPrefix(name.into()), Selector::Last];
         let created = self.change_catalog(selectors, |buffer, mut catalog| {
-            if catalog.find(name).is_some_and(|id| !buffer.deleted.contains(&id)) {
+            if catalog.find(name).is_some_and(|id| buffer.deleted.iter().all(|of| of.id != id)) {
                 return Err(Error::new(Code::StreamExists, format!("{name:?} already exists")));
             }
             let id = buffer.created.last().map_or(catalog.next_id(), |last| last.plus(1));
@@ -47,7 +48,7 @@ impl Transaction {
                 {
                     buffer.record(StreamId::CATALOG, &entry.to_record());
                 }
-                buffer.delete_table(id);
+                buffer.delete_table(&table.stream);
                 Ok(())
             });
         change.await
