@@ -113,3 +113,12 @@ proptest! {
         prop_assert_eq!(schema.stored_key(&key::to_json(&x)).unwrap(), x);
     }
 }
+
+#[test]
+fn a_columns_sql_declaration_is_frozen() {
+    let stored = r#"{"name":"a","type":"text(2)","not_null":true,"sql":"char(2) DEFAULT 'x'"}"#;
+    let mut column = schema("a text(2) not null").columns.remove(0);
+    column.sql = Some("char(2) DEFAULT 'x'".into());
+    assert_eq!(serde_json::to_string(&column).unwrap(), stored);
+    assert_eq!(serde_json::from_str::<super::Column>(stored).unwrap(), column);
+}

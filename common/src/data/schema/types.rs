@@ -116,12 +116,18 @@ impl DataType {
     }
 
     pub(super) fn accepts(&self, literal: &Literal<'_>) -> bool {
-        let Some(value) = self.parse(literal) else { return false };
         let text = &*literal.text;
+        match self {
+            Self::Smallint | Self::Integer | Self::Bigint if text.starts_with('+') => false,
+            Self::Smallint => text.parse::<i16>().is_ok(),
+            Self::Integer => text.parse::<i32>().is_ok(),
+            Self::Bigint => text.parse::<i64>().is_ok(),
+            _ => self.parse(literal).is_some_and(|value| self.is_within_limits(value, text)),
+        }
+    }
+
+    fn is_within_limits(&self, value: Value<'_>, text: &str) -> bool {
         match (self, value) {
-            (Self::Smallint, _) => text.parse::<i16>().is_ok(),
-            (Self::Integer, _) => text.parse::<i32>().is_ok(),
-            (Self::Bigint, _) => text.parse::<i64>().is_ok(),
             (Self::Real, Value::Number(_)) => text.parse().is_ok_and(f32::is_finite),
             (Self::Double, Value::Number(_)) => text.parse().is_ok_and(f64::is_finite),
             (Self::Decimal(limits), Value::Number(number)) => {
