@@ -46,6 +46,11 @@ impl Error {
             .with(Cause::Transient)
     }
 
+    /// The SDK refuses to change a table whose schema has changed since it was opened.
+    pub(crate) fn of_ddl(table: &str, error: millrace_client::Error) -> Self {
+        if error.code() == Code::SchemaMismatch { Self::outdated(table) } else { error.into() }
+    }
+
     pub(crate) fn with(self, cause: Cause) -> Self {
         Self { cause, ..self }
     }
@@ -70,11 +75,9 @@ impl From<millrace_client::Error> for Error {
         }
         let state = match error.code() {
             // A replay finds out what has become of the table.
-            Code::Conflict
-            | Code::TooOld
-            | Code::UnknownStream
-            | Code::StreamExists
-            | Code::SchemaMismatch => "40001",
+            Code::Conflict | Code::TooOld | Code::UnknownStream | Code::StreamExists => "40001",
+            // Schemas only grow, so a newer definition would not help.
+            Code::SchemaMismatch => "22000",
             Code::PermissionDenied => "42501",
             Code::DiskFull => "53100",
             Code::KeyTooLong

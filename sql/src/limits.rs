@@ -10,6 +10,8 @@ pub(crate) const TERMS_MAX: usize = 2_000_000;
 pub(crate) const TERM_BYTES: usize = 128;
 pub(crate) const LIKE_STEPS_MAX: usize = 100_000_000;
 pub(crate) const COLUMNS_MAX: usize = 1600;
+/// Padding takes memory that no stored size bounds.
+pub(crate) const PADDED_CHARS_MAX: u64 = 1024;
 /// Of the written keys and rows, of a message, and of a COPY's input. It is the cluster's default.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 48 << 20;
 /// Of the statements, parameters and input that a transaction keeps for a replay.

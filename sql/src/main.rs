@@ -11,6 +11,7 @@ mod error;
 mod execute;
 mod expr;
 mod limits;
+mod memory;
 mod session;
 mod settings;
 mod syntax;
@@ -72,6 +73,9 @@ struct Options {
     /// Sessions at once.
     #[arg(long, value_name = "COUNT", default_value_t = 500, value_parser = value_parser!(u16).range(1..))]
     connections_max: u16,
+    /// Memory for the statements, written rows and results of all sessions.
+    #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = value_parser!(u32).range(1..))]
+    memory_mib: u32,
     /// Threads that run statements.
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = value_parser!(u8).range(1..))]
     threads: u8,
@@ -80,6 +84,7 @@ struct Options {
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr).init();
+    memory::set_budget((options.memory_mib as usize) << 20);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(options.threads.into()).thread_stack_size(limits::STACK_BYTES);
     runtime.enable_all().build()?.block_on(async {

@@ -125,6 +125,10 @@ impl Session {
         self.transaction.as_ref().map_or(&self.settings, |of| &of.state.settings)
     }
 
+    pub(crate) fn savepoint_count(&self) -> usize {
+        self.transaction.as_ref().map_or(0, |of| of.state.savepoint_count())
+    }
+
     pub(crate) fn check_usable(&self, statement: &Statement) -> Result<()> {
         if self.block == Block::Failed
             && !matches!(

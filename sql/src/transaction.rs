@@ -20,8 +20,10 @@ use crate::error::{Cause, Error, Result, check_limit};
 use crate::execute::{Context, Reply, Request, State};
 use crate::expr::Environment;
 use crate::limits::HISTORY_BYTES_MAX;
+use crate::memory::Reservation;
 use crate::random;
 use crate::settings::Settings;
+use crate::syntax::Statement;
 use crate::table::Catalog;
 
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -34,6 +36,7 @@ pub(crate) struct Transaction {
     /// The statements that were answered, with digests of their replies.
     history: Vec<(Step, Digest)>,
     history_bytes: usize,
+    history_memory: Reservation,
     attempts: Attempts,
     /// `None` if the next statement needs a replay first.
     attempt: Option<millrace_client::Transaction>,
@@ -66,6 +69,7 @@ impl Transaction {
             first_settings: settings.clone(),
             history: Vec::new(),
             history_bytes: 0,
+            history_memory: Reservation::default(),
             attempt: None,
             state: State::new(settings),
         }
@@ -77,12 +81,12 @@ impl Transaction {
         then: Then,
         interrupt: impl Future<Output = Error>,
     ) -> Result<Reply> {
+        let history_bytes = self.history_bytes + request.bytes();
         if then == Then::Continue {
-            check_limit(
-                "bytes of a transaction's statements",
-                self.history_bytes + request.bytes(),
-                HISTORY_BYTES_MAX,
-            )?;
+            check_limit("bytes of a transaction's statements", history_bytes, HISTORY_BYTES_MAX)?;
+        }
+        if !matches!(*request.statement, Statement::Commit | Statement::RollbackTo(_)) {
+            self.history_memory.grow_to(history_bytes)?;
         }
         let step = Step { request, first_id: now_us() << 72 | u128::from_le_bytes(random()) >> 56 };
         let started = Instant::now();
@@ -102,11 +106,12 @@ impl Transaction {
                 }
             }
             let Err(Error { cause: cause @ (Cause::Transient | Cause::Other), .. }) = result else {
-                self.history_bytes += step.request.bytes();
+                self.history_bytes = history_bytes;
                 self.history.push((step, digest_of(&result)));
                 return result;
             };
             self.attempt = None;
+            self.state.forget_rows();
             self.attempts = self.catalog.db.attempts(RunOptions::new());
             if cause == Cause::Other || started.elapsed() >= self.timeout {
                 return result;
@@ -124,6 +129,7 @@ impl Transaction {
     }
 
     async fn replay(&mut self) -> Result<millrace_client::Transaction> {
+        self.state.forget_rows();
         let tx = self.attempts.begin().await?;
         let mut state = State::new(&self.first_settings);
         for (step, sent) in &self.history {
@@ -174,7 +180,7 @@ fn digest_of(result: &Result<Reply>) -> Digest {
     let mut hash = digest::Context::new(&SHA256);
     match result {
         Err(error) => hash.update(error.message.as_bytes()),
-        Ok(Reply { tag, fields, rows }) => {
+        Ok(Reply { tag, fields, rows, .. }) => {
             hash.update(format!("{tag}{fields:?}").as_bytes());
             let mut encoded = BytesMut::new();
             for (value, (_, of)) in rows.iter().flat_map(|row| row.iter().zip(fields)) {

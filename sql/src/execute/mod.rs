@@ -14,6 +14,7 @@ use self::plan::Plan;
 use crate::error::{Result, check_limit, fail};
 use crate::expr::{Binder, Environment};
 use crate::limits::{SAVED_BYTES_MAX, SAVEPOINTS_MAX};
+use crate::memory::Reservation;
 use crate::settings::{READ_ONLY, Settings, canonical};
 use crate::syntax::{Action, Dml, Set, Statement};
 use crate::table::{Catalog, Workspace};
@@ -43,6 +44,8 @@ pub(crate) struct Reply {
     /// Empty for a statement without a result.
     pub(crate) fields: Vec<Field>,
     pub(crate) rows: Vec<Row>,
+    /// To be kept until the rows are sent.
+    pub(crate) memory: Reservation,
 }
 
 /// What a transaction's statements have done so far.
@@ -52,6 +55,7 @@ pub(crate) struct State {
     /// Without SET LOCAL.
     pub(crate) session_settings: Settings,
     savepoints: Vec<(String, Self)>,
+    saved_memory: Reservation,
 }
 
 /// What a statement runs on.
@@ -69,6 +73,7 @@ impl State {
             settings: settings.clone(),
             session_settings: settings.clone(),
             savepoints: Vec::new(),
+            saved_memory: Reservation::default(),
         }
     }
 
@@ -77,8 +82,9 @@ impl State {
         if writes(statement) && self.settings.is_read_only() {
             fail!("25006", "cannot write in a read-only transaction");
         }
-        let listing =
-            |tag, rows| -> Result<_> { Ok(Reply { tag, fields: fixed_fields(statement)?, rows }) };
+        let listing = |tag, rows| -> Result<_> {
+            Ok(Reply { tag, fields: fixed_fields(statement)?, rows, ..Reply::default() })
+        };
         let reply = match statement {
             Statement::Dml(dml) => self.dml(cx, dml, request).await?,
             Statement::Copy(copy) => {
@@ -100,6 +106,7 @@ impl State {
                     self.tables.total_bytes().saturating_sub(first.tables.total_bytes())
                 });
                 check_limit("bytes that savepoints keep", kept, SAVED_BYTES_MAX)?;
+                self.saved_memory.grow_to(kept)?;
                 let saved = Self {
                     tables: self.tables.clone(),
                     settings: self.settings.clone(),
@@ -141,6 +148,17 @@ impl State {
             Statement::CloseAll => "CLOSE CURSOR ALL".into(),
         };
         self.tables.check_size().map(|()| reply)
+    }
+
+    /// Frees the memory of a state that a replay must replace.
+    pub(crate) fn forget_rows(&mut self) {
+        self.tables.forget_rows();
+        self.savepoints.iter_mut().for_each(|(_, saved)| saved.forget_rows());
+        self.saved_memory = Reservation::default();
+    }
+
+    pub(crate) const fn savepoint_count(&self) -> usize {
+        self.savepoints.len()
     }
 
     async fn dml(&mut self, cx: Context<'_>, dml: &Dml, request: &Request) -> Result<Reply> {

@@ -8,6 +8,7 @@ use super::{Context, Reply};
 use crate::error::{Result, check_limit, fail, unsupported};
 use crate::expr::Expr;
 use crate::limits::RESULT_BYTES_MAX;
+use crate::memory::Reservation;
 use crate::syntax::OnConflict;
 use crate::table::{Key, Relation, Selection};
 use crate::value::{Row, Value};
@@ -18,6 +19,7 @@ pub(super) struct Executor<'a> {
     output: Vec<Expr>,
     result: Vec<Row>,
     result_bytes: usize,
+    memory: Reservation,
     pub(super) row_count: usize,
 }
 
@@ -48,17 +50,19 @@ pub(super) async fn run(
         tag: format!("{} {}", command?, executor.row_count),
         fields: plan.fields,
         rows: executor.result,
+        memory: executor.memory,
     })
 }
 
 impl<'a> Executor<'a> {
-    pub(super) const fn new(cx: Context<'a>) -> Self {
+    pub(super) fn new(cx: Context<'a>) -> Self {
         Self {
             cx,
             filter: Expr::Constant(Value::Boolean(true)),
             output: Vec::new(),
             result: Vec::new(),
             result_bytes: 0,
+            memory: Reservation::default(),
             row_count: 0,
         }
     }
@@ -227,7 +231,8 @@ impl<'a> Executor<'a> {
 
     fn reserve(&mut self, row: &[Value]) -> Result<()> {
         self.result_bytes += row.iter().map(Value::memory_bytes).sum::<usize>();
-        check_limit("bytes in a result", self.result_bytes, RESULT_BYTES_MAX)
+        check_limit("bytes in a result", self.result_bytes, RESULT_BYTES_MAX)?;
+        self.memory.grow_to(self.result_bytes)
     }
 
     fn matches(&self, row: &[Value]) -> Result<bool> {

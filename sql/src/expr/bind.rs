@@ -98,6 +98,9 @@ impl<'a> Binder<'a> {
                     None => self.sign(*op, expr),
                 }
             }
+            Sql::BinaryOp { left, op, .. } if is_comparison(sql) && is_comparison(left) => {
+                fail!("42601", "syntax error at or near \"{op}\"")
+            }
             Sql::BinaryOp { left, op, right } => self.binary(left, op, right),
             Sql::IsNull(value) => {
                 Ok(self.bind(value)?.expr.differs_from(Value::Null).negated_if(true))
@@ -301,4 +304,9 @@ fn signed_number(sql: &ast::Expr) -> Option<String> {
         }
         _ => None,
     }
+}
+
+const fn is_comparison(sql: &ast::Expr) -> bool {
+    use BinaryOperator::*;
+    matches!(sql, ast::Expr::BinaryOp { op: Eq | NotEq | Lt | LtEq | Gt | GtEq, .. })
 }

@@ -223,6 +223,14 @@ fn corrected(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
             {
                 fail!("42601", "trailing junk after numeric literal at or near \"{word}\"")
             }
+            Token::Word(word)
+                if matches!(word.keyword, Keyword::SYMMETRIC | Keyword::ASYMMETRIC) =>
+            {
+                return unsupported(format!("BETWEEN {word}"));
+            }
+            Token::CustomBinaryOperator(text) if text.contains("/*") || text.contains("--") => {
+                return unsupported("a comment that follows an operator without a space");
+            }
             Token::DoubleEq => fail!("42883", "operator does not exist: =="),
             Token::Word(word)
                 if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("isnull") =>
@@ -232,7 +240,6 @@ fn corrected(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
             // In `a>-1` the sign is no part of the operator.
             Token::CustomBinaryOperator(text)
                 if text.bytes().all(|of| b"+-*/<>=".contains(&of))
-                    && !text.contains("--")
                     && text.ends_with(['+', '-']) =>
             {
                 text.replace('+', " + ").replace('-', " - ")

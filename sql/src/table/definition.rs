@@ -5,7 +5,7 @@ use sqlparser::ast;
 
 use super::Key;
 use crate::error::{Error, Result, fail, unsupported};
-use crate::limits::COLUMNS_MAX;
+use crate::limits::{COLUMNS_MAX, PADDED_CHARS_MAX};
 use crate::syntax::parse_declaration;
 use crate::value::{Kind, Type, Value};
 
@@ -58,6 +58,10 @@ impl Column {
             // `millrace stream schema` may have widened it since.
             if declared.to_schema() == stored.data_type {
                 column.of = declared;
+            } else if declared.kind == Kind::Char
+                && column.of.limit.is_some_and(|of| u64::from(of) <= PADDED_CHARS_MAX)
+            {
+                column.of.kind = Kind::Char;
             }
         }
         Ok(column)

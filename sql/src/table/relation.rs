@@ -10,8 +10,9 @@ use millrace_client::{Bytes, Range, Transaction};
 use super::catalog::Entry;
 use super::json::{decode_row, encode_key, encode_row};
 use super::{Definition, Key, Selection};
-use crate::error::{Result, check_limit};
+use crate::error::{Error, Result, check_limit};
 use crate::limits::TRANSACTION_BYTES_MAX;
+use crate::memory::Reservation;
 use crate::value::{Row, Value};
 
 const PAGE_ROWS_MAX: usize = 4096;
@@ -19,6 +20,9 @@ const PAGE_ROWS_MAX: usize = 4096;
 const BULK_KEYS_MIN: usize = 32;
 /// From this many on, the scan may also return the rows between them.
 const SCANNED_KEYS_MIN: usize = 1000;
+/// During its commit, a row is also in the SDK's buffer and in the request.
+const ROW_COPIES: usize = 3;
+const ROW_OVERHEAD_BYTES: usize = 300;
 
 /// Clones share their memory, so a savepoint is cheap.
 #[derive(Clone)]
@@ -32,6 +36,7 @@ pub(crate) struct Relation {
     pub(super) written_bytes: usize,
     /// Also of the rows that it has overwritten since.
     pub(super) total_bytes: usize,
+    memory: Arc<Reservation>,
 }
 
 impl Relation {
@@ -43,6 +48,7 @@ impl Relation {
             writes: Map::new(),
             written_bytes: 0,
             total_bytes: 0,
+            memory: Arc::default(),
         }
     }
 
@@ -154,7 +160,9 @@ impl Relation {
         self.written_bytes += bytes(&json);
         self.total_bytes += bytes(&json);
         self.written_bytes -= self.writes.insert_cow(key.into(), json).as_ref().map_or(0, bytes);
-        check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)
+        check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)?;
+        self.memory
+            .grow_to(ROW_COPIES * self.written_bytes + ROW_OVERHEAD_BYTES * self.writes.len())
     }
 
     pub(crate) fn has_written(&self, key: &[Value]) -> bool {
@@ -185,7 +193,7 @@ impl Relation {
             None => &Box::pin(tx.create_table(name, schema)).await?,
         };
         if self.is_altered() {
-            Box::pin(tx.set_schema(table, schema)).await?;
+            Box::pin(tx.set_schema(table, schema)).await.map_err(|of| Error::of_ddl(name, of))?;
         }
         if self.is_truncated && self.stored.is_some() {
             tx.truncate(table)?;

@@ -66,6 +66,13 @@ impl Workspace {
         *self = Self { first_use: self.first_use, ..earlier.clone() };
     }
 
+    /// Keeps only the definitions, for describing statements.
+    pub(crate) fn forget_rows(&mut self) {
+        for relation in self.relations.values_mut() {
+            *relation = Relation::new(relation.definition.clone(), relation.stored.take());
+        }
+    }
+
     pub(crate) fn create(&mut self, table: Definition) -> &mut Relation {
         self.relations
             .entry(table.name.clone())
@@ -108,7 +115,7 @@ impl Workspace {
     /// Adds the changes to the cluster's transaction.
     pub(crate) async fn apply(&self, tx: &Transaction) -> Result<()> {
         for table in self.dropped.values() {
-            Box::pin(tx.delete_table(table)).await?;
+            Box::pin(tx.delete_table(table)).await.map_err(|of| Error::of_ddl(table.name(), of))?;
         }
         for relation in self.relations.values() {
             relation.apply(tx).await?;

@@ -7,6 +7,7 @@ use sqlparser::ast::{self, CharacterLength, ExactNumberInfo, TimezoneInfo};
 
 use self::Kind::*;
 use crate::error::{Result, fail, unsupported};
+use crate::limits::PADDED_CHARS_MAX;
 
 /// Among numbers, strings and dates, each converts implicitly to the later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,8 +63,6 @@ const PG_TYPES: [(Kind, &str, u32, i16); 18] = [
     (Json, "json", 114, -1),
 ];
 const CHARS_MAX: u64 = 10 << 20;
-/// Padding takes memory that no stored size bounds.
-const PADDED_CHARS_MAX: u64 = 1024;
 const PRECISION_MAX: u64 = 1000;
 
 impl Kind {

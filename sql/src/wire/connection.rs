@@ -15,6 +15,7 @@ use super::{Failure, Outcome, violation};
 use crate::error::{Error, Result, check_limit};
 use crate::execute::{Field, Reply, Request};
 use crate::limits::TRANSACTION_BYTES_MAX;
+use crate::memory::Reservation;
 use crate::session::{Block, Session};
 use crate::settings::Settings;
 use crate::syntax::{self, Copy, CopyFormat, Statement};
@@ -96,7 +97,7 @@ impl<'a> Connection<'a> {
             let then = if number == count { Then::Commit } else { Then::Continue };
             // The commit ends a SET LOCAL.
             let zone = self.session.settings().zone;
-            let Reply { tag, fields, rows } =
+            let Reply { tag, fields, rows, memory: _memory } =
                 self.execute(Request::new(statement, sql.len() / count), then).await?;
             if !fields.is_empty() {
                 self.socket.send(row_description(&fields, &Formats::TEXT));
@@ -118,6 +119,10 @@ impl<'a> Connection<'a> {
         let reply = self.session.execute(request, then).await?;
         match &*statement {
             Statement::Deallocate(None) | Statement::DiscardAll => self.named.deallocate_all(),
+            Statement::RollbackTo(_) => {
+                self.named.roll_back_portals(self.session.savepoint_count())
+            }
+            Statement::Release(_) => self.named.release_portals(self.session.savepoint_count()),
             Statement::CloseAll | Statement::Commit | Statement::Rollback => {
                 self.named.close_portals()
             }
@@ -159,6 +164,7 @@ impl<'a> Connection<'a> {
             vec![is_binary.into(); count],
         ));
         let mut data = Vec::new();
+        let memory = Reservation::default();
         self.socket.flush().await?;
         let mut interrupt = core::pin::pin!(self.session.interrupt());
         loop {
@@ -180,6 +186,7 @@ impl<'a> Connection<'a> {
                 _ => return Err(violation("unexpected message during COPY")),
             }
             check_limit("bytes in a COPY", data.len(), TRANSACTION_BYTES_MAX)?;
+            memory.grow_to(data.len())?;
         }
     }
 

@@ -15,6 +15,7 @@ use super::connection::{Connection, SYNC, row_description};
 use crate::error::{Error, Result, check_limit, fail};
 use crate::execute::{Description, Request};
 use crate::limits::{PORTALS_MAX, PREPARED_BYTES_MAX};
+use crate::memory::Reservation;
 use crate::session::Block;
 use crate::syntax::{self, Statement};
 use crate::transaction::Then;
@@ -45,6 +46,9 @@ struct Portal {
     parameters: Option<Row>,
     tag: String,
     unsent: std::vec::IntoIter<Row>,
+    memory: Reservation,
+    /// Those that were set before it, and still are.
+    savepoint_count: usize,
 }
 
 /// No code, one for all values, or one for each.
@@ -118,6 +122,8 @@ impl Connection<'_> {
                 parameters,
                 tag: String::new(),
                 unsent: Default::default(),
+                memory: Reservation::default(),
+                savepoint_count: self.session.savepoint_count(),
             },
         );
         self.socket.send(BindComplete::new());
@@ -162,6 +168,7 @@ impl Connection<'_> {
             let reply =
                 self.execute(request, if is_last { Then::Commit } else { Then::Continue }).await?;
             portal.tag = reply.tag;
+            portal.memory = reply.memory;
             portal.unsent = reply.rows.into_iter();
         } else if description.fields.is_empty() {
             return Err(Error::new("55000", format!("portal \"{name}\" has already run")).into());
@@ -180,6 +187,10 @@ impl Connection<'_> {
             self.socket.send(EmptyQueryResponse::new());
         } else {
             self.socket.send(CommandComplete::new(portal.tag.clone()));
+        }
+        if portal.unsent.len() == 0 {
+            portal.unsent = Default::default();
+            portal.memory = Reservation::default();
         }
         self.named.portals.insert(name, portal);
         Ok(())
@@ -210,6 +221,17 @@ impl Named {
 
     pub(super) fn close_portals(&mut self) {
         self.portals.clear();
+    }
+
+    /// Closes those from after the last of so many savepoints.
+    pub(super) fn roll_back_portals(&mut self, savepoint_count: usize) {
+        self.portals.retain(|_, of| of.savepoint_count < savepoint_count);
+    }
+
+    pub(super) fn release_portals(&mut self, savepoint_count: usize) {
+        for portal in self.portals.values_mut() {
+            portal.savepoint_count = portal.savepoint_count.min(savepoint_count);
+        }
     }
 
     fn statement(&self, name: &str) -> Result<&Prepared> {
