@@ -24,13 +24,14 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 19] = [
+const TABLE_COUNTS: [&str; 20] = [
     "api.commits",
     "api.offsets_held",
     "api.offsets_taken",
     "api.partial_responses",
     "api.refusals",
     "tables.adds",
+    "tables.definition_changes",
     "tables.engine_errors",
     "tables.engines_resumed",
     "tables.expired_leases",

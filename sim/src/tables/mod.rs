@@ -16,6 +16,7 @@ mod history;
 mod leases;
 mod orders;
 mod served;
+mod typed;
 mod writers;
 
 use core::cell::{Cell, RefCell};
@@ -28,7 +29,7 @@ use client::handle::SessionHandle;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::{Code, NodeId, Prng};
-use futures_util::future::{join, join_all, join3, join4, join5};
+use futures_util::future::{join, join_all, join4, join5};
 use millrace_client::gateway::RowSource;
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
@@ -131,7 +132,8 @@ impl Application {
                 self.repeat(async || self.project_orders(&open.db).await),
             );
             let sequence = self.repeat(async || self.extend_sequence(&open, &service).await);
-            let others = Box::pin(join3(
+            let others = Box::pin(join4(
+                self.repeat(async || Box::pin(self.use_typed_table(&open.db)).await),
                 self.repeat(async || self.add_concurrently(&open).await),
                 self.repeat(async || self.if_supported(self.append_event(&open).await)),
                 self.repeat(async || self.if_supported(self.renew_lease(&open.db).await)),

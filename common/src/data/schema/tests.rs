@@ -120,5 +120,5 @@ fn a_columns_sql_declaration_is_frozen() {
     let mut column = schema("a text(2) not null").columns.remove(0);
     column.sql = Some("char(2) DEFAULT 'x'".into());
     assert_eq!(serde_json::to_string(&column).unwrap(), stored);
-    assert_eq!(serde_json::from_str::<super::Column>(stored).unwrap(), column);
+    assert_eq!(serde_json::from_str::<Column>(stored).unwrap(), column);
 }

@@ -1,0 +1,100 @@
+//! A typed table that processes write, extend and replace at once, as SQL frontends do.
+//!
+//! A replacement deletes the table and copies its columns and rows to a new one, in one transaction. It must
+//! lose no acknowledged row (I27) or column, and the table must take no row that does not fit (I34).
+
+use millrace_client::{Code, Column, DataType, Database, Range, Result, Schema, Table};
+
+use super::Application;
+
+const TABLE: &str = "typed";
+const CHANGES: &str = "tables.definition_changes";
+/// The catalog is never trimmed, and simulated disks are small.
+const CHANGES_MAX: u64 = 8;
+
+impl Application {
+    pub(super) async fn use_typed_table(&self, db: &Database) -> Result<()> {
+        let may_change = self.workload.counts.borrow().get(CHANGES) < Some(&CHANGES_MAX);
+        let step = async {
+            let table = open(db).await?;
+            match self.below(6) {
+                0 if may_change => self.replace(db, &table).await,
+                1 if may_change => self.add_column(db, &table).await,
+                2 => put_misfit(db, &table).await,
+                _ => self.put_row(db, &table).await,
+            }
+        };
+        match step.await {
+            // Another process has changed the table since it was opened.
+            Err(error) if matches!(error.code(), Code::UnknownStream | Code::SchemaMismatch) => {
+                Ok(())
+            }
+            result => self.if_supported(result),
+        }
+    }
+
+    async fn put_row(&self, db: &Database, table: &Table) -> Result<()> {
+        let number = self.below(1 << 60);
+        let key = &format!("[{number}]");
+        let put = db.run(async |tx| tx.put(table, key, format!(r#"{{"k":{number}}}"#))).await;
+        put.inspect_err(|error| assert!(error.code() != Code::SchemaMismatch, "{error}"))?;
+        loop {
+            self.pause(5).await;
+            let table = &open(db).await?;
+            let remove = db.run(async |tx| {
+                let row = tx.get(table, key).await?;
+                assert!(row.is_some(), "I27: {} lacks the row {key}", table.stream().id());
+                tx.delete(table, key)
+            });
+            match remove.await {
+                Err(error) if error.code() == Code::UnknownStream => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn replace(&self, db: &Database, old: &Table) -> Result<()> {
+        let replace = db.run(async |tx| {
+            let rows = tx.scan(old, Range::all()).await?;
+            tx.delete_table(old).await?;
+            let new = tx.create_table(TABLE, schema_of(old)).await?;
+            self.pause(5).await;
+            rows.iter().try_for_each(|(key, row)| tx.put(&new, key, row))
+        });
+        match replace.await {
+            // Another replacement came between its two lookups.
+            Err(error) if error.code() == Code::StreamExists => Ok(()),
+            result => result.map(|()| self.count(CHANGES)),
+        }
+    }
+
+    async fn add_column(&self, db: &Database, table: &Table) -> Result<()> {
+        let name = format!("c{}", self.below(u64::MAX));
+        let mut schema = schema_of(table).clone();
+        schema.columns.push(Column::new(&name, DataType::Integer));
+        db.run(async |tx| tx.set_schema(table, &schema).await).await?;
+        self.count(CHANGES);
+        self.pause(30).await;
+        assert!(schema_of(&open(db).await?).column(&name).is_some(), "the column {name} is lost");
+        Ok(())
+    }
+}
+
+async fn put_misfit(db: &Database, table: &Table) -> Result<()> {
+    let put = db.run(async |tx| tx.put(table, "[0]", r#"{"k":0,"n":40000}"#)).await;
+    assert!(put.is_err(), "I34: {} has taken 40000 as a smallint", table.stream().id());
+    put
+}
+
+async fn open(db: &Database) -> Result<Table> {
+    match db.existing_table(TABLE).await {
+        Err(error) if error.code() == Code::UnknownStream => {
+            db.typed_table(TABLE, &"k bigint primary key, n smallint".parse()?).await
+        }
+        found => found,
+    }
+}
+
+fn schema_of(table: &Table) -> &Schema {
+    table.stream().known_schema().expect("it was created with one")
+}
