@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use common::ages::VersionAges;
 use common::internal::Selector;
-use common::{Offset, StreamId, Version};
+use common::{Code, Offset, StreamId, Version};
 
 use super::Compaction;
 use super::partitions::TemporaryDirectory;
@@ -118,7 +118,12 @@ impl TableCompactor {
                 pass.reserved_bytes -= progress.reserved_bytes();
                 if let Err(error) = progress.advance(&pass, &state, &mut defer).await {
                     progress.note_failure(&error);
-                    failed.push((state.stream, error));
+                    // The table may have been deleted during the pass.
+                    if error.code() != Code::UnknownStream
+                        || handle.check_not_deleted(vec![state.stream]).await.is_ok()
+                    {
+                        failed.push((state.stream, error));
+                    }
                 }
                 pass.reserved_bytes += progress.reserved_bytes();
             }
