@@ -10,6 +10,8 @@ import java.io.IOException;
 import java.io.Serializable;
 import java.util.HashMap;
 import org.apache.flink.table.data.GenericRowData;
+import org.apache.flink.table.types.logical.LogicalType;
+import org.apache.flink.table.types.logical.LogicalTypeRoot;
 import org.apache.flink.table.types.logical.RowType;
 
 /** Turns a JSON row into Flink's, with its metadata columns. A missing column is NULL. */
@@ -23,12 +25,14 @@ final class RowDecoder implements Serializable {
     private final RowType type;
     private final MetadataColumn[] metadata;
     private final HashMap<String, Integer> indexes = new HashMap<>();
+    private final LogicalTypeRoot[] roots;
     private transient ColumnDecoder[] columns;
 
     RowDecoder(RowType type, MetadataColumn... metadata) {
         this.type = type;
         this.metadata = metadata;
         type.getFieldNames().forEach(name -> indexes.put(name, indexes.size()));
+        roots = type.getChildren().stream().map(LogicalType::getTypeRoot).toArray(LogicalTypeRoot[]::new);
         // Refuses a type while the job is planned.
         columns();
     }
@@ -71,6 +75,15 @@ final class RowDecoder implements Serializable {
     }
 
     private Object decodeValue(int index, JsonParser parser) throws IOException {
+        // Most columns are integers, which need no string.
+        if (parser.currentToken() == JsonToken.VALUE_NUMBER_INT) {
+            var width = parser.getNumberType();
+            if (roots[index] == LogicalTypeRoot.INTEGER && width == JsonParser.NumberType.INT) {
+                return parser.getIntValue();
+            } else if (roots[index] == LogicalTypeRoot.BIGINT && width != JsonParser.NumberType.BIG_INTEGER) {
+                return parser.getLongValue();
+            }
+        }
         String text = parser.getText();
         try {
             checkArgument(parser.currentToken().isScalarValue(), "not a number or a string");
