@@ -30,12 +30,13 @@ final class JobCuts {
     private final NavigableMap<Long, Checkpoint> checkpoints = new TreeMap<>();
     // By log.
     private final Map<Long, Long> boundedEnds = new HashMap<>();
+    // By table.
+    private final Map<String, UUID> queries = new HashMap<>();
     private long lastWhole;
 
     /** One source. Its fields belong to the lock of its JobCuts. */
     static final class Member {
-        private final UUID scan;
-        private final boolean isBounded;
+        private final Scan scan;
         private final int readerCount;
         private final Runnable onChange;
         private final Map<Integer, Fetched> fetched = new HashMap<>();
@@ -44,8 +45,7 @@ final class JobCuts {
         private volatile long end;
 
         Member(Scan scan, long end, int readerCount, Runnable onChange) {
-            this.scan = scan.id();
-            isBounded = scan.isBounded();
+            this.scan = scan;
             this.end = end;
             this.readerCount = readerCount;
             this.onChange = onChange;
@@ -79,7 +79,7 @@ final class JobCuts {
 
         /** Without a cut, it waits for one. */
         private synchronized void put(Member member, int reader, Cut cut) {
-            cuts.putIfAbsent(new Reader(member.scan, reader), cut);
+            cuts.putIfAbsent(new Reader(member.scan.id(), reader), cut);
         }
     }
 
@@ -129,11 +129,15 @@ final class JobCuts {
     synchronized void report(Member member, int reader, Cut cut) {
         var checkpoint = find(cut.checkpoint());
         checkpoint.put(member, reader, cut);
-        var scans = checkpoint.horizons.keySet().stream().map(each -> each.scan).collect(Collectors.toSet());
+        var scans = checkpoint.horizons.keySet().stream().map(of -> of.scan.id()).collect(Collectors.toSet());
         if (cut.checkpoint() > lastWhole && checkpoint.verdict(scans) == Verdict.WHOLE) {
             lastWhole = cut.checkpoint();
             members.forEach(each -> each.onChange.run());
         }
+    }
+
+    synchronized Map<String, UUID> queries() {
+        return new TreeMap<>(queries);
     }
 
     synchronized long lastWhole() {
@@ -152,7 +156,7 @@ final class JobCuts {
     private Horizon currentHorizon(Member member) {
         // A reader without streams reports the highest version, and no log.
         var own = member.fetched.values().stream().min(Comparator.comparingLong(Fetched::version));
-        if (member.isBounded) {
+        if (member.scan.isBounded()) {
             if (own.isPresent()) {
                 long end = member.end < 0 ? own.get().version() : member.end;
                 boundedEnds.putIfAbsent(own.get().log(), end);
@@ -160,7 +164,7 @@ final class JobCuts {
             }
             return own.isEmpty() ? Horizon.NONE : new Horizon(member.end, 0, false);
         }
-        var all = members.stream().filter(each -> !each.isBounded).toList();
+        var all = members.stream().filter(each -> !each.scan.isBounded()).toList();
         if (members.size() == 1 && member.readerCount == 1) {
             return Horizon.UNLIMITED;
         } else if (own.isEmpty() || all.stream().anyMatch(each -> each.fetched.size() < each.readerCount)) {
@@ -178,6 +182,7 @@ final class JobCuts {
         // A failover replaces the enumerators one at a time.
         member.lastCheckpoint = checkpoints.isEmpty() ? 0 : checkpoints.lastKey();
         members.add(member);
+        queries.put(member.scan.table(), member.scan.query());
         return this;
     }
 

@@ -55,7 +55,7 @@ final class PullEnumerator implements SplitEnumerator<Position, ScanState> {
     @Override
     public void addReader(int reader) {
         // An error while Flink restores the enumerator would hang the job.
-        first.checkContinuesAs(scan);
+        first.checkContinuesAs(cuts.queries());
         running.add(reader);
         sent.remove(reader);
         cuts.setFetched(member, reader, null);
@@ -88,13 +88,18 @@ final class PullEnumerator implements SplitEnumerator<Position, ScanState> {
     /** Flink delivers these events before the checkpoint, and later ones after it. */
     @Override
     public ScanState snapshotState(long checkpoint) {
+        // Another table's enumerator may have started after this one's readers.
+        var queries = cuts.queries();
+        context.runInCoordinatorThread(() -> first.checkContinuesAs(queries));
+        // An error here fails only the checkpoint.
+        first.checkContinuesAs(queries);
         var horizon = cuts.begin(member, checkpoint, running);
         if (scan.isAligned(horizon)) {
             sent.clear();
             send(new Horizon(horizon.version(), horizon.timeMs(), true));
             sent.replaceAll((reader, due) -> horizon);
         }
-        return new ScanState(scan.isBounded() ? member.end() : Horizon.NONE.version(), scan.dependents());
+        return new ScanState(scan.isBounded() ? member.end() : Horizon.NONE.version(), queries);
     }
 
     @Override

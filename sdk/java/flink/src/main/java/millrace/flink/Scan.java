@@ -1,5 +1,6 @@
 package millrace.flink;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static millrace.flink.MillraceOptions.BOUNDED;
 
 import java.io.Serializable;
@@ -16,12 +17,13 @@ import org.apache.flink.streaming.api.transformations.SourceTransformation;
  * What one source reads.
  *
  * @param id for the sinks after it, within one job graph
+ * @param table its name in Flink; empty without a plan
  * @param plan null unless the table is read by its schema
- * @param dependents the operators whose state needs all its rows, and by how many paths they get them.
+ * @param dependents the operators whose state needs all its rows, and the steps on each path to them.
  *     Sinks add them while the job is built
  */
-record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamps,
-        Map<String, Integer> dependents) implements Serializable {
+record Scan(UUID id, String table, Configuration options, TablePlan plan, Timestamps timestamps,
+        Map<String, List<String>> dependents) implements Serializable {
     /** The source of the records' timestamps, and so of watermarks. */
     enum Timestamps {
         COMMIT_TIME,
@@ -32,11 +34,11 @@ record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamp
     }
 
     Scan(Configuration options) {
-        this(options.clone(), null, Timestamps.COMMIT_TIME);
+        this("", options.clone(), null, Timestamps.COMMIT_TIME);
     }
 
-    Scan(Configuration options, TablePlan plan, Timestamps timestamps) {
-        this(UUID.randomUUID(), options, plan, timestamps, new TreeMap<>());
+    Scan(String table, Configuration options, TablePlan plan, Timestamps timestamps) {
+        this(UUID.randomUUID(), table, options, plan, timestamps, new TreeMap<>());
     }
 
     static List<Scan> before(Transformation<?> step) {
@@ -48,6 +50,11 @@ record Scan(UUID id, Configuration options, TablePlan plan, Timestamps timestamp
             }
         }
         return scans;
+    }
+
+    /** A digest of the dependents. */
+    UUID query() {
+        return UUID.nameUUIDFromBytes(dependents.toString().getBytes(UTF_8));
     }
 
     boolean isBounded() {

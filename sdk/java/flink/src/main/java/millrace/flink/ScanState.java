@@ -5,6 +5,7 @@ import static org.apache.flink.util.Preconditions.checkState;
 import java.io.IOException;
 import java.util.Map;
 import java.util.TreeMap;
+import java.util.UUID;
 import org.apache.flink.core.io.SimpleVersionedSerializer;
 import org.apache.flink.core.memory.DataInputDeserializer;
 import org.apache.flink.core.memory.DataOutputSerializer;
@@ -14,32 +15,35 @@ import org.apache.flink.runtime.execution.SuppressRestartsException;
  * An enumerator's state.
  *
  * @param end of a bounded scan, at which the job's other scans may have finished; otherwise negative
- * @param dependents see {@link Scan}
+ * @param queries each table's {@link Scan#query}. It has all the job's tables, because Flink keeps no state
+ *     of a scan that has finished
  */
-record ScanState(long end, Map<String, Integer> dependents) {
-    /** Flink would start a new operator empty while the scan continues, and keep a removed branch's rows. */
-    void checkContinuesAs(Scan scan) {
-        if (!dependents.equals(scan.dependents())) {
-            throw new SuppressRestartsException(new IllegalStateException("the job has read "
-                    + scan.options().get(MillraceOptions.STREAMS) + " for " + dependents + ", and cannot "
-                    + "continue for " + scan.dependents() + ": start a new job, or let the new part read "
-                    + "the table under another name (CREATE TEMPORARY TABLE ... LIKE)"));
-        }
+record ScanState(long end, Map<String, UUID> queries) {
+    /** Flink would start a new operator empty while the scan continues, and keep a changed one's state. */
+    void checkContinuesAs(Map<String, UUID> now) {
+        now.forEach((table, query) -> {
+            if (!queries.getOrDefault(table, query).equals(query)) {
+                throw new SuppressRestartsException(new IllegalStateException("the job has read " + table
+                        + " for other joins, aggregates or sinks: start a new job, or let the new part read "
+                        + "the table under another name (CREATE TEMPORARY TABLE ... LIKE)"));
+            }
+        });
     }
 
     static final class Serializer implements SimpleVersionedSerializer<ScanState> {
         @Override
         public int getVersion() {
-            return 3;
+            return 4;
         }
 
         @Override
         public byte[] serialize(ScanState state) throws IOException {
             var out = new DataOutputSerializer(Long.BYTES);
             out.writeLong(state.end);
-            for (var dependent : state.dependents.entrySet()) {
-                out.writeUTF(dependent.getKey());
-                out.writeInt(dependent.getValue());
+            for (var query : state.queries.entrySet()) {
+                out.writeUTF(query.getKey());
+                out.writeLong(query.getValue().getMostSignificantBits());
+                out.writeLong(query.getValue().getLeastSignificantBits());
             }
             return out.getCopyOfBuffer();
         }
@@ -49,8 +53,9 @@ record ScanState(long end, Map<String, Integer> dependents) {
             checkState(format <= getVersion(), "the source's state has the unknown format %s", format);
             var in = new DataInputDeserializer(bytes);
             var state = new ScanState(format == 1 ? -1 : in.readLong(), new TreeMap<>());
-            while (in.available() > 0) {
-                state.dependents.put(in.readUTF(), in.readInt());
+            // Format 3 continues with operator names, which give no digest.
+            while (format > 3 && in.available() > 0) {
+                state.queries.put(in.readUTF(), new UUID(in.readLong(), in.readLong()));
             }
             return state;
         }

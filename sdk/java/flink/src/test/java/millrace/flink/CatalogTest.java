@@ -102,14 +102,53 @@ class CatalogTest extends SqlTestBase {
         awaitSum("total", 3, job);
         String saved = "execution.state-recovery.path="
                 + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
-        assertFails("has read [eu] for", () -> start(
+        assertFails("has read c.default.eu for", () -> start(
                 catalog(saved, "execution.state-recovery.ignore-unclaimed-state=true"),
                 "total SELECT 0, SUM(us.n) FROM eu JOIN us ON eu.k = us.k").getJobExecutionResult().get());
+        assertFails("has read c.default.eu for", () -> start(catalog(saved),
+                "total SELECT 0, SUM(n) FROM eu WHERE n > 5").getJobExecutionResult().get());
         job = start(catalog(saved), "us_total SELECT 0, SUM(n) FROM us",
                 "total SELECT 0, SUM(n) FROM (SELECT n FROM eu UNION ALL SELECT n FROM us)");
         awaitSum("total", 13, job);
         awaitSum("us_total", 10, job);
         job.cancel().get();
+    }
+
+    @Test
+    void aFinishedScanFeedsNoNewJoin(@TempDir Path path) throws Exception {
+        create(catalog(), "prices", "north", "north_sum", "pairs");
+        client.transact(put("prices", 1, 5).mergeFrom(put("north", 1, 1).build()).build());
+        String prices = "prices /*+ OPTIONS('scan.bounded' = 'true') */";
+        String join = "north_sum SELECT 0, SUM(p.n) FROM north o JOIN " + prices + " p ON o.n = p.k";
+        var job = start(catalog(), join);
+        for (int count = 1; count <= 3; count++) {
+            awaitSum("north_sum", 5 * count, job);
+            client.transact(put("north", count + 1, 1).build());
+        }
+        String saved = "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        assertFails("has read c.default.prices for", () -> start(catalog(saved), join,
+                "pairs SELECT a.k, b.n FROM %s a JOIN %<s b ON a.n = b.k".formatted(prices))
+                .getJobExecutionResult().get());
+        client.transact(put("north", 5, 1).build());
+        job = start(catalog(saved), join);
+        awaitSum("north_sum", 25, job);
+        job.cancel().get();
+    }
+
+    @Test
+    void aLookupDoesNotReadAnUnfinishedTable() {
+        var flink = catalog();
+        create(flink, "loading");
+        var part = put("loading", 1, 10);
+        part.getPartBuilder().setWriter("w").addStreams("loading");
+        client.transact(part.build());
+        String join = "(SELECT l.n FROM (SELECT k, PROCTIME() AS p FROM (VALUES (2), (3)) v (k)) s "
+                + "JOIN loading %s FOR SYSTEM_TIME AS OF s.p l ON s.k = l.k)";
+        assertFails("loading is still unfinished",
+                () -> discard(flink, join.formatted("/*+ OPTIONS('timeout' = '3 s') */")));
+        client.transact(put("loading", 2, 20).setPart(part.getPartBuilder().setIsLast(true)).build());
+        assertEquals("+I[20]", select(flink, join.formatted("")));
     }
 
     @Test

@@ -12,6 +12,7 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.UUID;
 import java.util.stream.Stream;
 import millrace.flink.LogRecord.Op;
 import millrace.v1.PullRequest;
@@ -42,9 +43,12 @@ class FormatTest extends ConnectorTestBase {
         var serializer = new PullSource(null).getEnumeratorCheckpointSerializer();
         assertEquals(new ScanState(-1, Map.of()), serializer.deserialize(1, new byte[0]));
         assertEquals(new ScanState(7, Map.of()), serializer.deserialize(2, HEX.parseHex("0000000000000007")));
-        var state = new ScanState(7, Map.of("a", 2));
-        assertEquals("000000000000000700016100000002", HEX.formatHex(serializer.serialize(state)));
-        assertEquals(state, serializer.deserialize(3, serializer.serialize(state)));
+        assertEquals(new ScanState(7, Map.of()),
+                serializer.deserialize(3, HEX.parseHex("000000000000000700016100000002")));
+        var state = new ScanState(7, Map.of("a", new UUID(1, 2)));
+        assertEquals("0000000000000007" + "000161" + "00000000000000010000000000000002",
+                HEX.formatHex(serializer.serialize(state)));
+        assertEquals(state, serializer.deserialize(4, serializer.serialize(state)));
     }
 
     @Test
