@@ -40,11 +40,12 @@ pub(super) async fn run(
     let table = relation.definition.clone();
     let targets = table.targets(&copy.columns)?;
     let mut binder = Binder::new(cx.environment, &[], Some(&[]));
-    let defaults = table
-        .columns
-        .iter()
-        .map(|column| binder.assignment(column, None))
-        .collect::<Result<Vec<_>>>()?;
+    let mut defaults = Vec::new();
+    for (index, column) in table.columns.iter().enumerate() {
+        if !targets.contains(&index) {
+            defaults.push((index, binder.assignment(column, None)?));
+        }
+    }
     let mut input = Input::new(copy, data)?;
     let mut executor = Executor::new(cx);
     let mut batch = Vec::new();
@@ -58,7 +59,10 @@ pub(super) async fn run(
         if fields.len() > targets.len() {
             return Err(miscounted());
         }
-        let mut row = executor.evaluate(&defaults, &[])?;
+        let mut row = Vec::from_iter(table.columns.iter().map(|_| Value::Null));
+        for (index, default) in &defaults {
+            row[*index] = default.evaluate(&[], cx.environment)?;
+        }
         for (place, index) in targets.iter().enumerate() {
             let field = fields.get(place).ok_or_else(miscounted)?;
             row[*index] = decode(field, &table.columns[*index], copy.format, cx.environment.zone)
@@ -121,7 +125,8 @@ impl<'a> Input<'a> {
                 Err(malformed("data follows the end marker \\."))
             };
         }
-        let mut fields = vec![self.field()?];
+        let mut fields = Vec::with_capacity(8);
+        fields.push(self.field()?);
         while let Some(rest) = self.rest.strip_prefix(&[self.options.delimiter]) {
             self.rest = rest;
             fields.push(self.field()?);

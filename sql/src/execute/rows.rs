@@ -87,6 +87,14 @@ impl<'a> Executor<'a> {
         }
         // The rows that this statement has not changed.
         let mut existing = relation.get(self.cx.tx, &keys).await?;
+        if rows.len() > 1 && existing.is_empty() && (table.has_row_id() || keys.len() == rows.len())
+        {
+            for row in &rows {
+                table.check_not_null(row)?;
+                self.emit(row)?;
+            }
+            return relation.write_many(&rows);
+        }
         for row in rows {
             table.check_not_null(&row)?;
             let key = table.key_of(&row);
@@ -209,7 +217,7 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    pub(super) fn evaluate(&self, exprs: &[Expr], row: &[Value]) -> Result<Row> {
+    fn evaluate(&self, exprs: &[Expr], row: &[Value]) -> Result<Row> {
         let mut bytes = 0;
         let values = exprs.iter().map(|expr| {
             let value = expr.evaluate(row, self.cx.environment)?;

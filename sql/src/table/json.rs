@@ -61,7 +61,9 @@ fn encode(value: &Value, out: &mut Vec<u8>) {
         Value::Real(number) if number.is_finite() => write(number, out),
         Value::Double(number) if number.is_finite() => write(number, out),
         Value::Text(text) => write(text, out),
-        Value::Char(text) => write(text.trim_end_matches(' '), out),
+        Value::Char(text) => {
+            write(&text[..text.bytes().rposition(|of| of != b' ').map_or(0, |at| at + 1)], out)
+        }
         _ => write(value.to_text(Zone::UTC), out),
     }
 }

@@ -20,6 +20,8 @@ const PAGE_ROWS_MAX: usize = 4096;
 const BULK_KEYS_MIN: usize = 32;
 /// From this many on, the scan may also return the rows between them.
 const SCANNED_KEYS_MIN: usize = 1000;
+/// The map's bulk update takes quadratic time.
+const MERGED_ROWS_MAX: usize = 256;
 /// During its commit, a row is also in the SDK's buffer and in the request.
 const ROW_COPIES: usize = 3;
 const ROW_OVERHEAD_BYTES: usize = 300;
@@ -60,8 +62,10 @@ impl Relation {
     ) -> Result<BTreeMap<Key, Row>> {
         let mut rows = BTreeMap::new();
         let mut unknown = Vec::new();
+        // In a sorted load, all own writes precede the keys.
+        let highest = (&self.writes).into_iter().next_back().map(|(key, _)| &**key);
         for key in keys {
-            match self.writes.get(&key[..]) {
+            match highest.filter(|of| key[..] <= **of).and_then(|_| self.writes.get(&key[..])) {
                 Some(Some(json)) => {
                     drop(rows.insert(key.clone(), decode_row(&self.definition, json)?))
                 }
@@ -154,15 +158,31 @@ impl Relation {
 
     /// Without a row, it deletes the key.
     pub(crate) fn write(&mut self, key: Key, row: Option<&[Value]>) -> Result<()> {
-        let json = row.map(|row| Bytes::from(encode_row(&self.definition, row)));
         let key_bytes = encode_key(&key).len();
+        let json = row.map(|row| Bytes::from(encode_row(&self.definition, row)));
         let bytes = |json: &Option<Bytes>| key_bytes + json.as_ref().map_or(0, Bytes::len);
-        self.written_bytes += bytes(&json);
-        self.total_bytes += bytes(&json);
+        let added = bytes(&json);
         self.written_bytes -= self.writes.insert_cow(key.into(), json).as_ref().map_or(0, bytes);
-        check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)?;
-        self.memory
-            .grow_to(ROW_COPIES * self.written_bytes + ROW_OVERHEAD_BYTES * self.writes.len())
+        self.count_written(added)
+    }
+
+    /// Faster than [`Self::write`], for rows with distinct keys.
+    pub(crate) fn write_many(&mut self, rows: &[Row]) -> Result<()> {
+        for some in rows.chunks(MERGED_ROWS_MAX) {
+            let table = &self.definition;
+            let entries = some.iter().map(|row| (Arc::from(table.key_of(row)), row));
+            let mut added = 0;
+            self.writes = self.writes.update_many(entries, |key: Arc<[Value]>, row, old| {
+                let key_bytes = encode_key(&key).len();
+                let json = encode_row(table, row);
+                added += key_bytes + json.len();
+                self.written_bytes -=
+                    old.map_or(0, |(_, old)| key_bytes + old.as_ref().map_or(0, Bytes::len));
+                Some((key, Some(json.into())))
+            });
+            self.count_written(added)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn has_written(&self, key: &[Value]) -> bool {
@@ -205,6 +225,14 @@ impl Relation {
             }
         }
         Ok(())
+    }
+
+    fn count_written(&mut self, bytes: usize) -> Result<()> {
+        self.written_bytes += bytes;
+        self.total_bytes += bytes;
+        check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)?;
+        self.memory
+            .grow_to(ROW_COPIES * self.written_bytes + ROW_OVERHEAD_BYTES * self.writes.len())
     }
 
     fn writes_between(&self, first: &[Value], last: &[Value]) -> Vec<(&[Value], &Option<Bytes>)> {

@@ -85,8 +85,11 @@ impl Socket {
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
+        let is_large = self.output.len() > BUFFER_BYTES;
         self.stream.write_all_buf(&mut self.output).await?;
-        self.output = BytesMut::new();
+        if is_large {
+            self.output = BytesMut::new();
+        }
         self.stream.flush().await
     }
 
