@@ -153,13 +153,17 @@ pub async fn delete_below(
 }
 
 async fn refuse_table(handle: &SessionHandle, stream: StreamId) -> Result<(), Error> {
-    if handle.look_up(vec![Selector::Id(stream)]).await?.kind(stream) == Some(Kind::Table) {
+    if is_table(handle, stream).await? {
         return Err(Error::new(
             Code::WrongKind,
             format!("{stream} is a table, so its rows do not expire"),
         ));
     }
     Ok(())
+}
+
+async fn is_table(handle: &SessionHandle, stream: StreamId) -> Result<bool, Error> {
+    Ok(handle.look_up(vec![Selector::Id(stream)]).await?.kind(stream) == Some(Kind::Table))
 }
 
 struct Writer<'a> {
@@ -211,7 +215,10 @@ impl<'a> Writer<'a> {
     /// `first_offset` is where the stream starts: records below it have been in a snapshot.
     async fn write(mut self, previous: &Snapshot, first_offset: Offset) -> Result<Snapshot, Error> {
         let input = Input { handle: self.handle, previous, through: self.new.through };
-        let (keys, last_offset) = input.index(self.settings).await?;
+        let (keys, last) = input.index(self.settings).await?;
+        // In any other stream, a user's event may look like a truncate.
+        let is_truncated =
+            last.truncate > Offset::ZERO && is_table(self.handle, self.new.stream).await?;
 
         let (marked, since) = previous.compacted_since;
         let is_mark_over = since.0 <= self.settings.tombstones_through;
@@ -220,7 +227,8 @@ impl<'a> Writer<'a> {
             keys,
             expired_through: self.settings.expired_through,
             tombstones_from,
-            offsets: self.new.start_offset..=last_offset,
+            rows_from: if is_truncated { last.truncate } else { Offset::ZERO },
+            offsets: self.new.start_offset..=last.record,
         };
         if let Some(bytes_max) = self.settings.bytes_max {
             selection.check_size(&input, bytes_max).await?;

@@ -6,6 +6,7 @@
 use std::io;
 
 use common::record::RecordRef;
+use common::table::is_truncate;
 use common::{Offset, Version};
 
 use super::keys::{KeyMap, entry_bytes};
@@ -21,9 +22,16 @@ pub(super) struct Input<'a> {
     pub(super) through: Version,
 }
 
+/// Offsets in the input, or zero if it has no such record.
+#[derive(Default)]
+pub(super) struct Last {
+    pub(super) record: Offset,
+    pub(super) truncate: Offset,
+}
+
 impl Input<'_> {
-    /// Returns the statuses, and the offset of the last record.
-    pub(super) async fn index(&self, settings: &Compaction) -> Result<(KeyMap, Offset), Error> {
+    /// Finds the records' statuses.
+    pub(super) async fn index(&self, settings: &Compaction) -> Result<(KeyMap, Last), Error> {
         let bytes_max = settings.key_bytes_max;
         if let Some(directory) = &settings.temporary_directory {
             let (mut keys, mut bytes) = (Some(KeyMap::new(bytes_max)), 0);
@@ -32,21 +40,21 @@ impl Input<'_> {
                 keys.iter_mut().for_each(|keys| keys.observe(offset, record));
                 keys.take_if(|keys| keys.has_overflowed());
             };
-            let last_offset = self.pass(observe).await?;
+            let last = self.pass(observe).await?;
             if keys.is_none()
                 && let Ok(partitions) = Partitions::create(directory, bytes, bytes_max)
             {
                 keys = self.index_in(partitions).await?.ok();
             }
             if let Some(keys) = keys {
-                return Ok((keys, last_offset));
+                return Ok((keys, last));
             }
         }
         let mut keys = KeyMap::new(bytes_max);
         loop {
-            let last_offset = self.pass(|offset, record| keys.observe(offset, record)).await?;
+            let last = self.pass(|offset, record| keys.observe(offset, record)).await?;
             if keys.end_pass() {
-                return Ok((keys, last_offset));
+                return Ok((keys, last));
             }
         }
     }
@@ -81,20 +89,22 @@ impl Input<'_> {
         Ok(all)
     }
 
-    /// Returns the offset of the last record.
-    async fn pass(&self, mut visit: impl FnMut(Offset, &RecordRef<'_>)) -> Result<Offset, Error> {
+    async fn pass(&self, mut visit: impl FnMut(Offset, &RecordRef<'_>)) -> Result<Last, Error> {
         let mut scan = Scan::new(self.handle, self.previous, self.through).await?;
-        let mut last_offset = Offset::ZERO;
+        let mut last = Last::default();
         while let Some(runs) = scan.next().await? {
             for run in &runs {
                 for record in run.records() {
                     let (offset, record) = record?;
                     visit(offset, &record);
-                    last_offset = offset;
+                    last.record = offset;
+                    if is_truncate(&record) {
+                        last.truncate = offset;
+                    }
                 }
             }
         }
-        Ok(last_offset)
+        Ok(last)
     }
 
     /// The thread may also serve clients.

@@ -15,6 +15,8 @@ pub(super) struct Selection {
     pub(super) keys: KeyMap,
     pub(super) expired_through: Version,
     pub(super) tombstones_from: Offset,
+    /// A table's last truncate, which has deleted the earlier rows.
+    pub(super) rows_from: Offset,
     /// From the snapshot's start through the last record.
     pub(super) offsets: RangeInclusive<Offset>,
 }
@@ -29,7 +31,9 @@ impl Selection {
     ) -> bool {
         let is_live = match self.keys.next_status(offset, record) {
             Status::Superseded => false,
-            Status::Needed => run.position.version > self.expired_through,
+            Status::Needed => {
+                run.position.version > self.expired_through && offset >= self.rows_from
+            }
             Status::Tombstone => offset >= self.tombstones_from,
         };
         // The last record always stays, so that a reader's position reaches the end.

@@ -145,6 +145,23 @@ fn a_deletion_that_outlasts_a_restart_notices_a_new_column() {
     });
 }
 
+#[test]
+fn compaction_drops_the_rows_before_a_truncate() {
+    with_node(async |node, db| {
+        let client = node.client().await;
+        let table = with_keys(&db, &["1", "2"]).await;
+        let id = table.stream().id();
+        client.compact_stream(id).await.unwrap();
+        db.run(async |tx| tx.truncate(&table)).await.unwrap();
+        with_keys(&db, &["3", "4"]).await;
+        client.compact_stream(id).await.unwrap();
+        let snapshot = client::snapshot::Snapshot::latest(db.session(), id).await.unwrap().unwrap();
+        assert_eq!(snapshot.record_count, 3, "the truncate and two rows");
+        let rows = db.run(async |tx| tx.scan(&table, Range::all()).await).await.unwrap();
+        assert_eq!(Vec::from_iter(rows.into_iter().map(|row| row.0)), ["[3]", "[4]"]);
+    });
+}
+
 async fn with_keys(db: &Database, keys: &[&str]) -> Table {
     let table = db.typed_table("t", &COLUMNS.parse().unwrap()).await.unwrap();
     for key in keys {
