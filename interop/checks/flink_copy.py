@@ -13,7 +13,8 @@ from interop.millrace import Millrace
 
 COLUMNS = "id BIGINT, n BIGINT, name STRING"
 SUMS = "SELECT COUNT(*), SUM(id), SUM(n), SUM(CHAR_LENGTH(name)) FROM "
-AS_EVENTS = " /*+ OPTIONS('scan.insert-only' = '*', 'scan.bounded' = 'true') */"
+# The tables are compacted while their sums are read.
+AS_EVENTS = " /*+ OPTIONS('scan.insert-only' = '*', 'scan.consumer' = 'sums') */"
 
 
 def check(context: Context) -> str:

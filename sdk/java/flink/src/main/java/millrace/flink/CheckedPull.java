@@ -56,7 +56,7 @@ final class CheckedPull implements AutoCloseable {
 
     /** Returns null at the end. */
     Version next() {
-        var response = pull == null ? open() : pull.next();
+        var response = pull == null ? open() : follow();
         if (response == null) {
             return null;
         }
@@ -84,6 +84,18 @@ final class CheckedPull implements AutoCloseable {
         return first;
     }
 
+    private PullResponse follow() {
+        try {
+            return pull.next();
+        } catch (MillraceException error) {
+            if (error.code().equals("trimmed") && cursors == null) {
+                throw new IllegalStateException("the scan's input was compacted or trimmed: start the job "
+                        + "again, and set scan.consumer to keep the input", error);
+            }
+            throw error;
+        }
+    }
+
     private PullResponse begin() {
         if (!request.getConsumer().isEmpty() && !options.get(ACCEPT_TRIMMED)) {
             // The pull creates the missing cursors, so a restarted job would pass a later check.
@@ -91,7 +103,9 @@ final class CheckedPull implements AutoCloseable {
         }
         // A job that starts at its cursors has no state that names the deleted streams.
         long skipped = options.get(REMOVED).isEmpty() ? 0 : Long.MAX_VALUE;
-        pull = client.pull(request.toBuilder().setSkipDeletedThrough(skipped).build());
+        var opening = request.toBuilder().setSkipDeletedThrough(skipped);
+        scan.temporaryConsumer().ifPresent(opening::setConsumer);
+        pull = client.pull(opening.build());
         var first = pull.next();
         checkNewJob(first.getAddedList());
         checkNotTrimmed(first.getTrimmedStreamsList());

@@ -109,6 +109,23 @@ final class Cursors {
         background.shutdownNow();
     }
 
+    /** In the background, because Flink interrupts a task that it cancels. A stream may be gone. */
+    void deleteAndClose(List<String> streams, Runnable awaitCreation) {
+        background.execute(awaitCreation);
+        streams.forEach(stream -> background.execute(() -> {
+            try {
+                client.deleteCursor(consumer, List.of(stream));
+            } catch (MillraceException error) {
+                LOG.warn("cannot delete the cursor of {} in {}", consumer, stream, error);
+            }
+        }));
+        boolean wasInterrupted = Thread.interrupted();
+        close();
+        if (wasInterrupted) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
     /** A prefix may have more streams than a pull can list. */
     private static List<List<String>> split(List<String> streams) {
         var parts = new ArrayList<List<String>>();

@@ -2,6 +2,7 @@ package millrace.flink;
 
 import java.util.ArrayDeque;
 import java.util.Deque;
+import java.util.concurrent.CompletableFuture;
 import millrace.flink.CheckedPull.Version;
 import millrace.v1.PullResponse;
 
@@ -12,6 +13,8 @@ final class Fetcher {
     // In a longer queue, a response replaces a watermark before it.
     private static final int WATERMARKS_MAX = 64;
 
+    // Completes at the first response, or at the end.
+    final CompletableFuture<Void> opened = new CompletableFuture<>();
     private final Thread thread;
     private final Deque<Version> queue = new ArrayDeque<>();
     private long queueBytes;
@@ -80,6 +83,7 @@ final class Fetcher {
                 && response.getPartial() == last.getPartial()
                 && response.getUnfinished() == last.getUnfinished();
         last = response;
+        opened.complete(null);
         queue.add(version);
         queueBytes += response.getSerializedSize();
     }
@@ -93,5 +97,6 @@ final class Fetcher {
     private synchronized void end(Throwable error) {
         failure = error;
         hasEnded = true;
+        opened.complete(null);
     }
 }

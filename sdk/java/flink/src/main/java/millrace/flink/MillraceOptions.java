@@ -49,6 +49,8 @@ public final class MillraceOptions {
 
     // Not for users: the SQL source sets it for a format that has old rows of its own.
     static final ConfigOption<Boolean> NEEDS_HISTORY = flag("internal.needs-history");
+    // A batch scan's consumer. Its cursors only keep the input while the scan runs.
+    static final ConfigOption<String> TEMPORARY_CONSUMER = text("internal.temporary-consumer");
 
     static final Set<ConfigOption<?>> OPTIONAL = Set.of(
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,

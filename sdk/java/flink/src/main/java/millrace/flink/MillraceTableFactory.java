@@ -91,6 +91,8 @@ public final class MillraceTableFactory implements DynamicTableSourceFactory, Dy
                 context.getConfiguration().get(ExecutionOptions.RUNTIME_MODE) == RuntimeExecutionMode.BATCH;
         if (isBatch) {
             // Without checkpoints it moves no cursor.
+            options.getOptional(CONSUMER)
+                    .ifPresent(of -> options.set(MillraceOptions.TEMPORARY_CONSUMER, of));
             options.set(BOUNDED, true).removeConfig(CONSUMER);
         }
         MillraceSource.checkOptions(options);

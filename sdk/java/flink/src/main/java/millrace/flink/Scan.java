@@ -7,6 +7,7 @@ import java.io.Serializable;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.TreeMap;
 import java.util.UUID;
 import org.apache.flink.api.dag.Transformation;
@@ -55,6 +56,10 @@ record Scan(UUID id, String table, Configuration options, TablePlan plan, Timest
     /** A digest of the dependents. */
     UUID query() {
         return UUID.nameUUIDFromBytes(dependents.toString().getBytes(UTF_8));
+    }
+
+    Optional<String> temporaryConsumer() {
+        return options.getOptional(MillraceOptions.TEMPORARY_CONSUMER).map(name -> name + "." + id);
     }
 
     boolean isBounded() {

@@ -12,6 +12,7 @@ import millrace.v1.PullResponse;
 final class Split {
     final Fetcher fetcher;
     private final Scan scan;
+    private final Client client;
     private final Position start;
     // Null without a consumer.
     private final Cursors cursors;
@@ -24,6 +25,7 @@ final class Split {
 
     Split(Scan scan, Client client, Position start, Runnable onChange) {
         this.scan = scan;
+        this.client = client;
         this.start = start;
         hasHistory = scan.plan() == null;
         cursors = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
@@ -108,6 +110,8 @@ final class Split {
     }
 
     void close() {
+        scan.temporaryConsumer().ifPresent(name -> new Cursors(client, name)
+                .deleteAndClose(start.request().getStreamsList(), fetcher.opened::join));
         fetcher.close();
         if (cursors != null) {
             cursors.close();

@@ -13,6 +13,7 @@ import millrace.v1.Write;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.table.api.TableEnvironment;
+import org.apache.flink.table.functions.ScalarFunction;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -134,6 +135,27 @@ class CatalogTest extends SqlTestBase {
         job = start(catalog(saved), join);
         awaitSum("north_sum", 25, job);
         job.cancel().get();
+    }
+
+    @Test
+    void aBatchScanHasCursorsOnlyWhileItRuns() throws Exception {
+        var flink = catalog(BATCH);
+        flink.executeSql("CREATE TABLE visits (n INT)");
+        commit(event("visits", null, "{'n':1}"));
+        flink.createTemporarySystemFunction("cursors", CountCursors.class);
+        assertEquals("+I[1]", select(flink,
+                "(SELECT cursors(n) FROM visits /*+ OPTIONS('scan.consumer' = 'report') */)"));
+        assertEquals(0, client.describeStream("visits").getCursorsCount());
+        assertEquals("+I[1]", select(flink, "visits"));
+    }
+
+    /** It is chained to the scan, in this process. */
+    public static final class CountCursors extends ScalarFunction {
+        private static final long serialVersionUID = 1;
+
+        public int eval(Integer unused) {
+            return client.describeStream("visits").getCursorsCount();
+        }
     }
 
     @Test
