@@ -10,6 +10,7 @@ use super::rows::Executor;
 use super::{Context, Reply};
 use crate::error::{Error, Result};
 use crate::expr::Binder;
+use crate::memory::Reservation;
 use crate::syntax::{Copy, CopyFormat, OnConflict};
 use crate::table::{Column, Workspace};
 use crate::value::{Coercion, Value, Zone, utf8};
@@ -19,6 +20,8 @@ const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 const END_MARKER: &[u8] = b"\\.";
 /// The rows of a batch share their check for existing keys.
 const BATCH_BYTES: usize = 2 << 20;
+/// Checking a batch also holds its keys, and the rows that a scan finds.
+const BATCH_COPIES: usize = 3;
 
 /// `None` is NULL.
 type RawField<'a> = Option<Cow<'a, [u8]>>;
@@ -50,6 +53,7 @@ pub(super) async fn run(
     let mut executor = Executor::new(cx);
     let mut batch = Vec::new();
     let mut batch_bytes = 0;
+    let memory = Reservation::default();
     for number in 1_u64.. {
         let locate =
             |error: Error| Error::new(error.state, format!("COPY row {number}: {}", error.message));
@@ -69,6 +73,7 @@ pub(super) async fn run(
                 .map_err(locate)?;
         }
         batch_bytes += row.iter().map(Value::memory_bytes).sum::<usize>();
+        memory.grow_to(BATCH_COPIES * batch_bytes)?;
         batch.push(row);
         if batch_bytes > BATCH_BYTES {
             executor.insert(relation, core::mem::take(&mut batch), &OnConflict::Fail).await?;
