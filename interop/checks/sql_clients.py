@@ -3,6 +3,7 @@
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from uuid import UUID
@@ -11,7 +12,7 @@ import asyncpg
 import psycopg
 
 from interop.engines.jvm import compiled
-from interop.harness import HOST, Context, expect, expect_same, run
+from interop.harness import HOST, Context, expect, expect_same, run, wait_until
 from interop.install import maven_jars
 from interop.millrace import Millrace
 from interop.sql.frontend import Frontend, expect_outcome, outcome, program
@@ -47,6 +48,8 @@ UNSUPPORTED = [
     "CREATE TABLE u (k serial)",
     "CREATE TABLE u (k int UNIQUE)",
     "CREATE TABLE u (k int REFERENCES t)",
+    "SELECT 1 BETWEEN SYMMETRIC 2 AND 0",
+    "SELECT 1>/*c*/0",
     "COPY t TO STDOUT",
     "SET search_path = other",
 ]
@@ -63,6 +66,7 @@ def check(context: Context) -> str:
         *compiled("JdbcClient", jars, context.directory), f"jdbc:postgresql://{HOST}:{frontend.port}/millrace"
     )
     flush_and_cancel(frontend, node)
+    share_memory(Frontend(context, node, "--memory-mib", "8"))
     session = frontend.connect()
     for sql in UNSUPPORTED:
         expect_outcome(session, sql, "0A000")
@@ -71,6 +75,10 @@ def check(context: Context) -> str:
         expect_outcome(session, f"SELECT {sql}", "54001")
     expect_outcome(session, f"SELECT '{'x' * (4 << 20)}'", "54000")
     expect_outcome(session, b"SELECT '\xff'", "22021")
+    expect_outcome(session, "SELECT 1 = 1 = true", "42601")
+    session.execute("CREATE TABLE w (k int PRIMARY KEY, c char(2)); INSERT INTO w VALUES (1, 'a')")
+    node.cli("stream", "schema", "w", "--columns", "k int primary key, c text(3)")
+    wait_until("a wider char", lambda: outcome(session, "SELECT c FROM w") == [("a  ",)])
     return f"4 clients work; {len(UNSUPPORTED)} features are refused with 0A000"
 
 
@@ -107,8 +115,35 @@ async def use_asyncpg(frontend: Frontend) -> None:
         async with pool.acquire() as session:
             async with session.transaction():
                 expect_same("asyncpg", [tuple(row) async for row in session.cursor("SELECT * FROM a")], ROWS)
+            await roll_back_portal(session)
             await session.execute("ALTER TABLE a ADD extra int")
             expect_same("a changed table", await session.fetchrow("SELECT * FROM a"), (*ROWS[0], None))
+
+
+async def roll_back_portal(session: asyncpg.Connection) -> None:
+    with suppress(asyncpg.InvalidCursorNameError):
+        async with session.transaction():
+            cursors = []
+            for name in ("kept", "undone"):
+                await session.execute(f"SAVEPOINT {name}")
+                cursors.append(await session.cursor("SELECT k FROM a"))
+            await session.execute("ROLLBACK TO undone")
+            while cursors:
+                await cursors[0].fetchrow()
+                del cursors[0]
+    expect(len(cursors) == 1, f"ROLLBACK TO has closed {len(cursors)} portals")
+
+
+def share_memory(frontend: Frontend) -> None:
+    first, second = frontend.connect(), frontend.connect()
+    large = f"INSERT INTO m VALUES ('{'x' * 1_500_000}')"
+    first.execute("CREATE TABLE m (v text)")
+    first.execute(f"BEGIN; {large}")
+    expect_outcome(second, large, "53200")
+    expect_outcome(second, "INSERT INTO m VALUES ('small')", "INSERT 0 1")
+    first.execute("COMMIT")
+    expect_outcome(second, large, "INSERT 0 1")
+    expect_outcome(second, "SELECT count(*) FROM m", [(3,)])
 
 
 def flush_and_cancel(frontend: Frontend, node: Millrace) -> None:

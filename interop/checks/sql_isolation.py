@@ -1,5 +1,6 @@
 """The classic anomalies do not occur between two SQL frontends, and an unknown outcome is not retriable."""
 
+import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,6 +10,7 @@ from interop.sql.frontend import Connection, Frontend, expect_outcome, outcome
 
 SUITES = {"quick", "all"}
 CALLERS = 64
+COMMAND_TAG = re.compile(r"[A-Z]+( \w+)*")
 ALL = "SELECT n FROM t"
 GET = "SELECT n FROM t WHERE k = {}".format
 ADD = "UPDATE t SET n = n + 1 WHERE k = {}".format
@@ -103,7 +105,7 @@ def check(context: Context) -> str:
         for number, sql, *wanted in steps:
             got = outcome(sessions[number], sql)
             shown = got if isinstance(got, str) else " ".join(str(value) for (value,) in got)
-            expect_same(f"{name}: {sql}", [] if shown[:1].isalpha() else [shown], wanted)
+            expect_same(f"{name}: {sql}", [] if COMMAND_TAG.fullmatch(shown) else [shown], wanted)
 
     def take_numbers(caller: int) -> list[int]:
         with frontends[caller % 2].connect() as session:
