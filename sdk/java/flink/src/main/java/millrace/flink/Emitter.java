@@ -7,6 +7,7 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
+import millrace.client.Client;
 import millrace.flink.Events.Fetched;
 import millrace.v1.PullResponse;
 import org.apache.flink.api.common.eventtime.Watermark;
@@ -21,6 +22,7 @@ final class Emitter {
 
     private final Scan scan;
     private final OperatorIOMetricGroup metrics;
+    private final PendingRecords pending;
     // Null unless the watermark of an idle source follows the clock.
     private final Duration idleLag;
     private final Map<String, SourceOutput<LogRecord>> outputs = new HashMap<>();
@@ -30,11 +32,13 @@ final class Emitter {
     private long activeNs = System.nanoTime();
     private volatile long lagMs;
 
-    Emitter(Scan scan, SourceReaderMetricGroup metrics) {
+    Emitter(Scan scan, Client client, SourceReaderMetricGroup metrics) {
         this.scan = scan;
         this.metrics = metrics.getIOMetricGroup();
         idleLag = scan.options().get(IDLE_LAG);
         metrics.gauge("currentFetchEventTimeLag", () -> lagMs);
+        pending = new PendingRecords(client);
+        metrics.setPendingRecordsGauge(pending);
     }
 
     void restore(Position position) {
@@ -65,6 +69,7 @@ final class Emitter {
         lagMs = System.currentTimeMillis() - commitTimeMs;
         metrics.getNumRecordsInCounter().inc(response.getRecordsCount());
         metrics.getNumBytesInCounter().inc(response.getSerializedSize());
+        pending.noteEmitted(response);
         long timeMs = Math.max(commitTimeMs, watermarkMs + 1);
         for (var record : response.getRecordsList()) {
             long timestamp = scan.timestamps() == Scan.Timestamps.OFFSET ? record.getOffset() : timeMs;

@@ -45,7 +45,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         this.enumerator = enumerator;
         client = MillraceOptions.connect(scan.options());
         starts = new Starts(scan);
-        emitter = new Emitter(scan, metrics);
+        emitter = new Emitter(scan, client, metrics);
         streams = isParallel ? null : scan.options().get(STREAMS);
     }
 
