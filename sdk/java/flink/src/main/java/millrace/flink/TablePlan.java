@@ -34,6 +34,11 @@ record TablePlan(long version, Map<String, DescribeStreamResponse> streams, List
             checkArgument(streams.values().stream().anyMatch(DescribeStreamResponse::hasSchema),
                     "%s has no schema: set a format, or declare one with millrace stream schema",
                     streams.keySet());
+            // Flink would trust the order of a key's changes, which holds only within a stream.
+            checkArgument(key.isEmpty() || streams.size() == 1
+                    || Lookups.partitions(client, streams.firstKey().split("/")[0])
+                            .containsAll(streams.keySet()),
+                    "a row could move between the streams %s: declare no PRIMARY KEY", streams.keySet());
             return new TablePlan(Lookups.latestVersion(client), streams, columns.getFieldNames());
         }
     }
