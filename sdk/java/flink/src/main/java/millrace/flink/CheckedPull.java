@@ -89,8 +89,8 @@ final class CheckedPull implements AutoCloseable {
             return pull.next();
         } catch (MillraceException error) {
             if (error.code().equals("trimmed") && cursors == null) {
-                throw new IllegalStateException("the scan's input was compacted or trimmed: start the job "
-                        + "again, and set scan.consumer to keep the input", error);
+                throw new IllegalStateException("the scan's input is gone: start the job without its "
+                        + "state, and set scan.consumer to keep the input", error);
             }
             throw error;
         }
@@ -115,12 +115,9 @@ final class CheckedPull implements AutoCloseable {
     private PullResponse resume() {
         pull = client.pull(request);
         try {
-            return pull.next();
+            return follow();
         } catch (MillraceException error) {
-            if (error.code().equals("trimmed") && cursors == null) {
-                throw new IllegalStateException("the checkpoint's input is gone: start the job without its "
-                        + "state, and set scan.consumer to keep the input", error);
-            } else if (!error.code().equals("unknown_stream")) {
+            if (!error.code().equals("unknown_stream")) {
                 throw error;
             }
         }

@@ -5,10 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.UUID;
-import java.util.function.Function;
-import java.util.stream.Stream;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.streaming.api.transformations.TwoInputTransformation;
@@ -29,8 +26,7 @@ final class OperatorIds {
     /** Also adds those operators and the sink to the {@link Scan#dependents} of their scans. */
     static void assign(String target, Transformation<?> input) {
         new OperatorIds(target).visit(input);
-        // A sink has no state that a changed expression would contradict.
-        register("the sink of " + target, input, step -> "");
+        register("the sink of " + target, input);
     }
 
     /** Returns what identifies the step's output. */
@@ -42,7 +38,7 @@ final class OperatorIds {
             if (step.getUid() == null && isKeyed(step) && !scans(step).isEmpty()) {
                 String kind = step.getName().replaceAll("(?s)\\[\\d+]:?|\\(.*", "");
                 String id = kind + " " + UUID.nameUUIDFromBytes((target + " " + from).getBytes(UTF_8));
-                step.setUid(register(id, step, OperatorIds::describe));
+                step.setUid(register(id, step));
             }
             visited.put(step, step.getUid() == null ? from : step.getUid());
         }
@@ -50,33 +46,13 @@ final class OperatorIds {
     }
 
     /** Returns the name, made unique. A scan's rows may reach the step by several branches. */
-    private static String register(
-            String name, Transformation<?> step, Function<Transformation<?>, String> describe) {
+    private static String register(String name, Transformation<?> step) {
         var scans = scans(step);
         if (scans.stream().anyMatch(scan -> scan.dependents().containsKey(name))) {
-            return register(name + "+", step, describe);
+            return register(name + "+", step);
         }
-        scans.forEach(scan -> scan.dependents().put(name, paths(scan, step, describe).toList()));
+        scans.forEach(scan -> scan.dependents().put(name, QueryPaths.between(scan, step)));
         return name;
-    }
-
-    private static Stream<String> paths(
-            Scan scan, Transformation<?> step, Function<Transformation<?>, String> describe) {
-        if (step.getInputs().isEmpty()) {
-            return scans(step).stream().filter(scan::equals).map(found -> "scan" + describe.apply(step));
-        }
-        return step.getInputs().stream().flatMap(input -> paths(scan, input, describe))
-                .map(path -> path + describe.apply(step));
-    }
-
-    /** The step's columns or expressions, without the planner's counters. A scan's options may change. */
-    private static String describe(Transformation<?> step) {
-        if (step.getInputs().isEmpty()) {
-            return scans(step).get(0).plan().columns().toString();
-        }
-        String text = Objects.requireNonNullElse(step.getDescription(), "")
-                .replaceAll("^\\[\\d+]:|\\$cor\\d+", "");
-        return text.startsWith("TableSourceScan") ? "" : text;
     }
 
     /** Tables with a format keep the ids of 0.3.0. */
@@ -84,7 +60,7 @@ final class OperatorIds {
         return Scan.before(step).stream().filter(scan -> scan.plan() != null).toList();
     }
 
-    private static boolean isKeyed(Transformation<?> step) {
+    static boolean isKeyed(Transformation<?> step) {
         return step instanceof OneInputTransformation<?, ?> one && one.getStateKeySelector() != null
                 || step instanceof TwoInputTransformation<?, ?, ?> two && two.getStateKeySelector1() != null;
     }

@@ -90,9 +90,15 @@ final class PullEnumerator implements SplitEnumerator<Position, ScanState> {
     public ScanState snapshotState(long checkpoint) {
         // Another table's enumerator may have started after this one's readers.
         var queries = cuts.queries();
-        context.runInCoordinatorThread(() -> first.checkContinuesAs(queries));
-        // An error here fails only the checkpoint.
-        first.checkContinuesAs(queries);
+        try {
+            first.checkContinuesAs(queries);
+        } catch (RuntimeException refusal) {
+            // Thrown here, it fails only the checkpoint.
+            context.runInCoordinatorThread(() -> {
+                throw refusal;
+            });
+            throw refusal;
+        }
         var horizon = cuts.begin(member, checkpoint, running);
         if (scan.isAligned(horizon)) {
             sent.clear();

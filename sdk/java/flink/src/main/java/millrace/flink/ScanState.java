@@ -24,7 +24,7 @@ record ScanState(long end, Map<String, UUID> queries) {
         now.forEach((table, query) -> {
             if (!queries.getOrDefault(table, query).equals(query)) {
                 throw new SuppressRestartsException(new IllegalStateException("the job has read " + table
-                        + " for other joins, aggregates or sinks: start a new job, or let the new part read "
+                        + " for another query: start a new job, or let the new part read "
                         + "the table under another name (CREATE TEMPORARY TABLE ... LIKE)"));
             }
         });
@@ -33,7 +33,7 @@ record ScanState(long end, Map<String, UUID> queries) {
     static final class Serializer implements SimpleVersionedSerializer<ScanState> {
         @Override
         public int getVersion() {
-            return 4;
+            return 5;
         }
 
         @Override
@@ -53,8 +53,8 @@ record ScanState(long end, Map<String, UUID> queries) {
             checkState(format <= getVersion(), "the source's state has the unknown format %s", format);
             var in = new DataInputDeserializer(bytes);
             var state = new ScanState(format == 1 ? -1 : in.readLong(), new TreeMap<>());
-            // Format 3 continues with operator names, which give no digest.
-            while (format > 3 && in.available() > 0) {
+            // What follows in formats 3 and 4 cannot be compared with these digests.
+            while (format > 4 && in.available() > 0) {
                 state.queries.put(in.readUTF(), new UUID(in.readLong(), in.readLong()));
             }
             return state;

@@ -8,10 +8,12 @@ import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.List;
 import millrace.v1.PullRequest;
+import millrace.v1.PullResponse;
 import millrace.v1.TransactRequest;
 import millrace.v1.Write;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.SavepointFormatType;
+import org.apache.flink.table.api.PlanReference;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.functions.ScalarFunction;
 import org.junit.jupiter.api.Test;
@@ -113,6 +115,68 @@ class CatalogTest extends SqlTestBase {
         awaitSum("total", 13, job);
         awaitSum("us_total", 10, job);
         job.cancel().get();
+    }
+
+    @Test
+    void aRestoreKeepsTheLastFilterOfACompiledPlanToo(@TempDir Path path) throws Exception {
+        create(catalog(), "items", "small");
+        client.transact(put("items", 0, 3).build());
+        String insert = "INSERT INTO small SELECT * FROM items WHERE n < 9";
+        var plan = PlanReference.fromJsonString(catalog().compilePlanSql(insert).asJsonString());
+        var job = catalog().executePlan(plan).getJobClient().orElseThrow();
+        awaitSum("small", 3, job);
+        String saved = "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        assertFails("has read c.default.items for", () -> catalog(saved,
+                "execution.state-recovery.ignore-unclaimed-state=true").compilePlanSql(insert + " AND k > 0")
+                .execute().getJobClient().orElseThrow().getJobExecutionResult().get());
+        client.transact(put("items", 0, 4).build());
+        job = catalog(saved).executePlan(plan).getJobClient().orElseThrow();
+        awaitSum("small", 4, job);
+        job.cancel().get();
+    }
+
+    @Test
+    void aRestoreAllowsNewColumnsBranchesAndParallelism(@TempDir Path path) throws Exception {
+        create(catalog(), "early", "extra", "copied", "swapped", "grouped");
+        client.transact(put("early", 0, 3).mergeFrom(put("swapped", 5, 0).build()).build());
+        String copy = "copied /*+ OPTIONS('sink.parallelism' = '2') */ (k, n) SELECT k, n FROM early";
+        String group = "grouped SELECT n, SUM(k) FROM swapped GROUP BY n";
+        String plain = "table.exec.sink.upsert-materialize=NONE";
+        var job = start(catalog(plain), copy, group);
+        awaitSum("copied", 3, job);
+        awaitSum("grouped", 5, job);
+        String saved = "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        for (String table : List.of("early", "copied", "swapped")) {
+            var schema = client.describeStream(table).getSchema().toBuilder();
+            schema.addColumnsBuilder().setName("note").setType("text");
+            client.setSchema(table, schema.build());
+        }
+        client.transact(put("extra", 1, 4).mergeFrom(put("swapped", 6, 0).build()).build());
+        job = start(catalog(plain, saved, "parallelism.default=3"),
+                copy + " UNION ALL SELECT * FROM extra", group);
+        awaitSum("grouped", 11, job);
+        job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        assertEquals("+I[7]", select(catalog(BATCH), "(SELECT SUM(n) FROM copied)"));
+        assertFails("declare no PRIMARY KEY",
+                () -> discard(catalog(), "extra /*+ OPTIONS('streams' = 'extra;grouped') */"));
+    }
+
+    @Test
+    void pendingRecordsAreThoseAfterTheLastEmitted() throws Exception {
+        create(catalog(), "queue");
+        for (int key = 0; key < 4; key++) {
+            client.transact(put("queue", key, 0).build());
+        }
+        var emitted = PullResponse.newBuilder();
+        emitted.addRecordsBuilder().setStream("queue").setOffset(0);
+        var pending = new PendingRecords(client);
+        pending.noteEmitted(emitted.build());
+        while (pending.getValue() == 0) {
+            Thread.sleep(50);
+        }
+        assertEquals(3, pending.getValue());
     }
 
     @Test
