@@ -79,7 +79,18 @@ def check(context: Context) -> str:
     session.execute("CREATE TABLE w (k int PRIMARY KEY, c char(2)); INSERT INTO w VALUES (1, 'a')")
     node.cli("stream", "schema", "w", "--columns", "k int primary key, c text(3)")
     wait_until("a wider char", lambda: outcome(session, "SELECT c FROM w") == [("a  ",)])
+    locate_errors(frontend, node)
     return f"4 clients work; {len(UNSUPPORTED)} features are refused with 0A000"
+
+
+def locate_errors(frontend: Frontend, node: Millrace) -> None:
+    session = frontend.connect()
+    session.execute("CREATE TABLE d (k int PRIMARY KEY, v date NOT NULL)")
+    node.cli("table", "put", "d", "[7]", '{"k":7,"v":"infinity"}')
+    show = "\\echo :LAST_ERROR_MESSAGE\n"
+    script = f"SELECT k FROM d;\n{show}COPY d FROM STDIN CSV;\n1,2026-03-01\n2,\n\\.\n{show}"
+    errors = program("psql", "-Xq", frontend.url, stdin=script)
+    expect('column v of the stored row {"k":7' in errors and "COPY row 2: null value" in errors, errors)
 
 
 def use_psql(frontend: Frontend, node: Millrace) -> None:

@@ -51,6 +51,10 @@ impl Error {
         if error.code() == Code::SchemaMismatch { Self::outdated(table) } else { error.into() }
     }
 
+    pub(crate) fn within(self, place: impl Display) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
+    }
+
     pub(crate) fn with(self, cause: Cause) -> Self {
         Self { cause, ..self }
     }

@@ -55,8 +55,7 @@ pub(super) async fn run(
     let mut batch_bytes = 0;
     let memory = Reservation::default();
     for number in 1_u64.. {
-        let locate =
-            |error: Error| Error::new(error.state, format!("COPY row {number}: {}", error.message));
+        let locate = |error: Error| error.within(format!("COPY row {number}"));
         let Some(fields) = input.next_row().map_err(locate)? else { break };
         let miscounted =
             || locate(malformed(&format!("{} fields for {} columns", fields.len(), targets.len())));
@@ -72,6 +71,7 @@ pub(super) async fn run(
             row[*index] = decode(field, &table.columns[*index], copy.format, cx.environment.zone)
                 .map_err(locate)?;
         }
+        table.check_not_null(&row).map_err(locate)?;
         batch_bytes += row.iter().map(Value::memory_bytes).sum::<usize>();
         memory.grow_to(BATCH_COPIES * batch_bytes)?;
         batch.push(row);
@@ -92,9 +92,7 @@ fn decode(field: &RawField<'_>, column: &Column, format: CopyFormat, zone: Zone)
         Some(bytes) => Value::from_text(utf8(bytes)?, column.of.kind, zone),
     };
     let fitted = value.and_then(|value| value.fit(column.of, Coercion::Assignment));
-    fitted.map_err(|error| {
-        Error::new(error.state, format!("column {}: {}", column.name, error.message))
-    })
+    fitted.map_err(|error| error.within(format!("column {}", column.name)))
 }
 
 impl<'a> Input<'a> {

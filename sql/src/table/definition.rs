@@ -126,6 +126,7 @@ impl Definition {
             .columns
             .iter()
             .zip(row)
+            .skip(self.has_row_id().into())
             .find(|(column, value)| column.not_null && value.is_null())
         {
             Some((Column { name, .. }, _)) => fail!(

@@ -42,7 +42,12 @@ pub(super) fn decode_row(table: &Definition, json: &[u8]) -> Result<Row> {
     let mut row = Vec::with_capacity(table.columns.len());
     for (index, column) in table.columns.iter().enumerate() {
         row.push(match members.remove(&Text(Cow::Borrowed(&column.name))).flatten() {
-            Some(member) => decode(member.get(), column.of, table.key.contains(&index))?,
+            Some(member) => {
+                decode(member.get(), column.of, table.key.contains(&index)).map_err(|error| {
+                    let (name, row) = (&column.name, String::from_utf8_lossy(json));
+                    error.within(format!("column {name} of the stored row {row:.200}"))
+                })?
+            }
             None => Value::Null,
         });
     }
@@ -61,9 +66,7 @@ fn encode(value: &Value, out: &mut Vec<u8>) {
         Value::Real(number) if number.is_finite() => write(number, out),
         Value::Double(number) if number.is_finite() => write(number, out),
         Value::Text(text) => write(text, out),
-        Value::Char(text) => {
-            write(&text[..text.bytes().rposition(|of| of != b' ').map_or(0, |at| at + 1)], out)
-        }
+        Value::Char(text) => write(text.trim_end_matches(' '), out),
         _ => write(value.to_text(Zone::UTC), out),
     }
 }

@@ -159,10 +159,10 @@ impl Relation {
     /// Without a row, it deletes the key.
     pub(crate) fn write(&mut self, key: Key, row: Option<&[Value]>) -> Result<()> {
         let key_bytes = encode_key(&key).len();
-        let json = row.map(|row| Bytes::from(encode_row(&self.definition, row)));
-        let bytes = |json: &Option<Bytes>| key_bytes + json.as_ref().map_or(0, Bytes::len);
-        let added = bytes(&json);
-        self.written_bytes -= self.writes.insert_cow(key.into(), json).as_ref().map_or(0, bytes);
+        let json = row.map(|row| encode_row(&self.definition, row).into());
+        let added = write_bytes(key_bytes, &json);
+        let old = self.writes.insert_cow(key.into(), json);
+        self.written_bytes -= old.map_or(0, |old| write_bytes(key_bytes, &old));
         self.count_written(added)
     }
 
@@ -174,11 +174,10 @@ impl Relation {
             let mut added = 0;
             self.writes = self.writes.update_many(entries, |key: Arc<[Value]>, row, old| {
                 let key_bytes = encode_key(&key).len();
-                let json = encode_row(table, row);
-                added += key_bytes + json.len();
-                self.written_bytes -=
-                    old.map_or(0, |(_, old)| key_bytes + old.as_ref().map_or(0, Bytes::len));
-                Some((key, Some(json.into())))
+                let json = Some(encode_row(table, row).into());
+                added += write_bytes(key_bytes, &json);
+                self.written_bytes -= old.map_or(0, |(_, old)| write_bytes(key_bytes, old));
+                Some((key, json))
             });
             self.count_written(added)?;
         }
@@ -260,6 +259,10 @@ impl Relation {
         let end = rows.get(rows_max - 1).map(|(key, _)| key.clone());
         Ok((rows.into_iter().collect(), end))
     }
+}
+
+fn write_bytes(key_bytes: usize, json: &Option<Bytes>) -> usize {
+    key_bytes + json.as_ref().map_or(0, Bytes::len)
 }
 
 fn range(first: &[Value], last: &[Value]) -> Range {
