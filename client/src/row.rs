@@ -27,10 +27,7 @@ pub fn truncate() -> Record {
 /// Whether the record removes all rows of its stream.
 #[must_use]
 pub fn is_truncate(record: &Record) -> bool {
-    record.op == Op::Append
-        && record.key.is_empty()
-        && record.value == "{}"
-        && header(record, ACTION).is_some_and(|action| action == "T")
+    common::table::is_owned_truncate(record)
 }
 
 /// Whether the record's value must be [merged](merge) over the previous row.

@@ -1,7 +1,7 @@
 //! Filters, with which a consumer selects records of its streams.
 //!
 //! ```text
-//! matches = (no key prefix is given, or the key begins with any of them)
+//! matches = (no key prefix is given, the key begins with any of them, or it is a truncate)
 //!       and it has every required header
 //!       and its time is in the range, if one is given
 //! ```
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::record::{Record, RecordError, borrowed_records, sections};
+use crate::table::{is_owned_truncate, is_truncate};
 use crate::{Code, Refusal, TimeRange, WallTime};
 
 /// The maximum number of key prefixes in a filter.
@@ -64,7 +65,7 @@ impl Filter {
     }
 
     /// Adds a key prefix. A record matches if its key begins with any of the prefixes. A record without a key
-    /// matches only the empty prefix.
+    /// matches only the empty prefix, but a truncate matches any, because it deletes every key.
     #[must_use]
     pub fn key_prefix(mut self, prefix: impl Into<Vec<u8>>) -> Self {
         let prefix = prefix.into();
@@ -119,7 +120,7 @@ impl Filter {
     /// Whether the record's key and headers match. [`Filter::matches_at`] also applies the time range.
     #[must_use]
     pub fn matches(&self, record: &Record) -> bool {
-        self.has_key(&record.key)
+        (self.has_key(&record.key) || is_owned_truncate(record))
             && self
                 .headers
                 .iter()
@@ -155,7 +156,7 @@ impl Filter {
                     record.headers().any(|(name, value)| wanted.is(name, value))
                 };
                 if has_time(record.event_time_us)
-                    && self.has_key(record.key)
+                    && (self.has_key(record.key) || is_truncate(&record))
                     && self.headers.iter().all(has)
                 {
                     return Ok(true);
@@ -239,6 +240,17 @@ mod tests {
             body.put_slice(&records);
         }
         body.freeze()
+    }
+
+    #[test]
+    fn a_truncate_matches_any_prefix() {
+        let filter = Filter::new().key_prefix("eu/");
+        for (action, matches) in [("T", true), ("I", false)] {
+            let headers = vec![("action".into(), action.into())];
+            let record = Record { headers, ..Record::append("{}") };
+            assert_eq!(filter.matches(&record), matches);
+            assert_eq!(filter.matches_any(&body(&[vec![record]])), Ok(matches));
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! conflict key = 's' | stream id, 8 bytes big-endian | key
 //! ```
 
-use crate::record::{Op, RecordRef};
+use crate::record::{Op, Record, RecordRef};
 use crate::{Code, Knobs, Refusal, StreamId};
 
 /// So many of the log servers that hold a table also serve its rows.
@@ -47,11 +47,23 @@ pub fn conflict_key_end(stream: StreamId) -> Vec<u8> {
 /// Whether the record removes all rows of its stream.
 #[must_use]
 pub fn is_truncate(record: &RecordRef<'_>) -> bool {
-    let action = record.headers().find(|(name, _)| *name == b"action");
-    record.op == Op::Append
-        && record.key.is_empty()
-        && record.value == b"{}"
-        && action.is_some_and(|(_, action)| action == b"T")
+    is_truncate_of(record.op, record.key, record.value, || record.headers())
+}
+
+/// Like [`is_truncate`].
+#[doc(hidden)]
+#[must_use]
+pub fn is_owned_truncate(record: &Record) -> bool {
+    let headers = || record.headers.iter().map(|(name, value)| (&name[..], &value[..]));
+    is_truncate_of(record.op, &record.key, &record.value, headers)
+}
+
+fn is_truncate_of<'a, H>(op: Op, key: &[u8], value: &[u8], headers: impl FnOnce() -> H) -> bool
+where
+    H: Iterator<Item = (&'a [u8], &'a [u8])>,
+{
+    (op, key, value) == (Op::Append, b"", b"{}")
+        && headers().find(|(name, _)| *name == b"action").is_some_and(|(_, action)| action == b"T")
 }
 
 /// Checks that a table can hold the record.
