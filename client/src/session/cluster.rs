@@ -157,6 +157,10 @@ impl Cluster {
         link.map(|link| link.outstanding().collect()).unwrap_or_default()
     }
 
+    pub(super) fn is_disconnected(&self) -> bool {
+        self.links.is_empty()
+    }
+
     pub(super) fn reaches(&self, endpoint: Endpoint) -> bool {
         self.links.get(&endpoint.node).is_some_and(|link| link.peer == endpoint.peer())
     }

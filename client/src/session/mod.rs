@@ -459,6 +459,12 @@ impl Session {
         self.handle_lost(cx, lost);
         self.ready.insert(Item::Find);
         self.reroute(cx);
+        if self.cluster.is_disconnected() {
+            // The cluster may come back restored, without commits that this session has read.
+            self.recheck_positions();
+            self.recheck_catalog();
+            self.forget_ledger(cx);
+        }
     }
 
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {

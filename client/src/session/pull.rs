@@ -269,6 +269,13 @@ impl Session {
         self.ready.insert(Item::Puller(puller));
     }
 
+    /// Has each puller check its position as it has checked its start.
+    pub(super) fn recheck_positions(&mut self) {
+        for puller in self.pullers.values_mut().filter(|of| of.ends_at_deletion) {
+            puller.start_check = StartCheck::new(puller.position > Version::ZERO);
+        }
+    }
+
     /// Dissolves the groups of each puller that has a disconnected or removed source.
     pub(super) fn reroute_pullers(&mut self, cx: &mut Cx<'_>) {
         let servers: Vec<NodeId> = self

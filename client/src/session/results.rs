@@ -1,5 +1,6 @@
 //! The results of calls.
 
+use common::catalog::Fork;
 use common::message::{CatalogExcerpt, ClusterView, LedgerExcerpt, Rows, StreamState};
 use common::retention::{Cursor, Retention};
 use common::{NodeId, Offset, Position, StreamId, Version, WallTime};
@@ -86,4 +87,15 @@ pub struct Enforced {
     pub floor: Version,
     /// The cursors that were dropped, since their lease was over.
     pub dropped: Vec<String>,
+}
+
+impl Pulled {
+    /// Whether it has the catalog's record of a restore.
+    pub(crate) fn has_fork(&self) -> bool {
+        let blocks = self.batches.iter().flat_map(|batch| &batch.blocks);
+        blocks
+            .filter(|block| block.stream == StreamId::CATALOG)
+            .flat_map(|block| block.records().unwrap_or_default())
+            .any(|delivered| Fork::is_in(&delivered.record))
+    }
 }

@@ -442,15 +442,7 @@ impl Session {
     /// Handles the result of a ledger pull, and wakes the calls that wait for it.
     pub(super) fn handle_ledger(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
         let taken = result.and_then(|pulled| self.take_changes(&pulled));
-        let is_waiting = |operation: &Operation| {
-            matches!(operation.work, Work::Retention(_)) && !operation.is_asking
-        };
-        let waiting: Vec<Key> = self
-            .operations
-            .iter()
-            .filter(|(_, operation)| is_waiting(operation))
-            .map(|(key, _)| *key)
-            .collect();
+        let waiting = self.calls_awaiting_ledger();
         let Err(error) = taken else {
             if self.is_too_large(cx, self.retention.ledger.history.entry_count() as u64) {
                 self.retention.source = Source::Nodes;
@@ -468,6 +460,20 @@ impl Session {
                 self.finish_operation(key, Err(error.clone()));
             }
         }
+    }
+
+    /// The next call reads the ledger again.
+    pub(super) fn forget_ledger(&mut self, cx: &mut Cx<'_>) {
+        self.retention.trimmed.clear();
+        if self.retention.has_begun {
+            self.drop_ledger(cx);
+            self.ready.extend(self.calls_awaiting_ledger().into_iter().map(Item::Operation));
+        }
+    }
+
+    fn calls_awaiting_ledger(&self) -> Vec<Key> {
+        let is_waiting = |of: &Operation| matches!(of.work, Work::Retention(_)) && !of.is_asking;
+        self.operations.iter().filter(|(_, of)| is_waiting(of)).map(|(key, _)| *key).collect()
     }
 
     fn drop_ledger(&mut self, cx: &mut Cx<'_>) {

@@ -44,7 +44,7 @@ enum State {
 pub enum Update {
     /// The next versions.
     Changes(Pulled),
-    /// The reader is new, or its next records are trimmed.
+    /// The reader is new, its next records are trimmed, or its table was restored.
     NeedsLoad,
 }
 
@@ -129,6 +129,10 @@ impl TableReader {
         }
         let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
         let pulled = reader.next(want).await;
+        if self.table.is_some() && self.has_met_restore(&pulled).await {
+            self.state = State::New;
+            return Ok(Update::NeedsLoad);
+        }
         self.advance(pulled)
     }
 
@@ -229,6 +233,19 @@ impl TableReader {
         let table =
             self.table.as_ref().filter(|table| self.is_following() && !table.pulls_catalog)?;
         Some(table.looked_up)
+    }
+
+    /// The caller may then have rows that the cluster has lost. It waits only after an error.
+    async fn has_met_restore(&self, pulled: &Result<Pulled, Error>) -> bool {
+        match pulled {
+            Ok(pulled) => pulled.has_fork(),
+            // A restored cluster uses the lost records' offsets again.
+            Err(error) if error.code() == Code::Corrupt => {
+                let catalog = self.handle.look_up(Vec::new()).await;
+                catalog.is_ok_and(|of| of.check_position(self.through).is_err())
+            }
+            Err(_) => false,
+        }
     }
 
     fn advance(&mut self, pulled: Result<Pulled, Error>) -> Result<Update, Error> {

@@ -1,6 +1,7 @@
 //! Pulls the catalog stream, for the session's own replica or only for its deletions.
 
 use common::catalog::Entry;
+use common::internal::CatalogReplica;
 use common::{Cx, StreamId, Version};
 
 use super::state::Extent;
@@ -37,12 +38,26 @@ impl Session {
         self.want_pull(puller, Waiter::Catalog, want);
     }
 
+    /// Prepares for a fork, which has the offset of the first lost record.
+    pub(in crate::session) fn recheck_catalog(&mut self) {
+        self.catalog.may_be_restored = self.catalog.extent == Extent::Whole;
+        if let Some(puller) = self.catalog.puller.and_then(|id| self.pullers.get_mut(&id)) {
+            puller.forget_offsets();
+        }
+    }
+
     /// Handles the result of a catalog pull, and wakes the calls and pullers that wait for it.
     pub(in crate::session) fn handle_catalog(
         &mut self,
         cx: &mut Cx<'_>,
         result: Result<Pulled, Error>,
     ) {
+        if self.catalog.may_be_restored && result.as_ref().is_ok_and(Pulled::has_fork) {
+            self.catalog.may_be_restored = false;
+            self.catalog.replica = CatalogReplica::default();
+            self.catalog.extent = Extent::Nothing;
+            return self.set_catalog_extent(cx, Extent::Whole);
+        }
         let taken = result.and_then(|pulled| self.take_catalog(&pulled));
         self.wake_start_checks(taken.is_err());
         let is_waiting = |of: &Operation| {

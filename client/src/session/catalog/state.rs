@@ -60,6 +60,8 @@ pub(in crate::session) struct CatalogFollower {
     pub(super) puller: Option<PullerId>,
     /// The highest version at which a call has seen the catalog.
     pub(super) seen: Version,
+    /// The replica has outlasted an outage, so a fork may follow that takes back some of it.
+    pub(super) may_be_restored: bool,
 }
 
 impl Want {

@@ -46,7 +46,7 @@ impl Session {
         known >= seen
     }
 
-    /// Whether the puller may deliver. Its first delivery may wait for the catalog.
+    /// Whether the puller may deliver. Its first delivery, also after an outage, may wait for the catalog.
     pub(in crate::session) fn check_start(
         &mut self,
         cx: &mut Cx<'_>,

@@ -187,6 +187,12 @@ impl Puller {
         if self.ends_at_deletion && !self.passes_deletions { &self.streams } else { &[] }
     }
 
+    /// Accepts any offset for each stream's next block.
+    pub(in crate::session) fn forget_offsets(&mut self) {
+        self.expected.clear();
+        self.is_from_start = self.position == Version::ZERO;
+    }
+
     /// Returns whether this ends the puller earlier.
     pub(in crate::session) fn note_deletion(&mut self, version: Version, stream: StreamId) -> bool {
         let is_read = self.watched_streams().binary_search(&stream).is_ok();

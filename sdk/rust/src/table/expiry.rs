@@ -63,14 +63,16 @@ impl Table {
     pub(crate) async fn enable_ttls(&self, db: &Database) -> Result<()> {
         let (id, session) = (self.stream.id, &db.0.session);
         session.require_protocol(ROW_TTL_PROTOCOL, "a row's TTL").await?;
-        if !self.replica.has_ttls.load(Relaxed) {
+        // A restore may have undone it.
+        let disruptions = session.with(|session, _| session.disruption_count()).await?;
+        if self.replica.ttls_enabled_at.load(Relaxed) != disruptions {
             let enable = || async {
                 session.check_not_deleted(vec![id]).await?;
                 session.ensure_internal(ttl_name(id)).await
             };
             // The transaction itself is not sent yet, so its outcome is known.
             db.retrying(enable).await.map_err(|error| Error::new(error.code(), error.detail()))?;
-            self.replica.has_ttls.store(true, Relaxed);
+            self.replica.ttls_enabled_at.store(disruptions, Relaxed);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 //!
 //! One fetch runs at a time. Every waiting reader polls it, so a cancelled reader loses no progress.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use client::handle::SessionHandle;
@@ -31,8 +31,8 @@ pub(crate) struct Replica {
     state: Mutex<State>,
     /// Reads that go to the cluster before the table's size is estimated again.
     pub(super) remote_reads_left: AtomicU32,
-    /// Whether the cluster is known to expire the table's rows by their TTLs.
-    pub(super) has_ttls: AtomicBool,
+    /// The session's disruption count when the cluster was last known to expire the rows by their TTLs.
+    pub(super) ttls_enabled_at: AtomicU64,
 }
 
 struct Source {
@@ -88,7 +88,7 @@ impl Replica {
             source: source.into(),
             state: Mutex::default(),
             remote_reads_left: 0.into(),
-            has_ttls: false.into(),
+            ttls_enabled_at: u64::MAX.into(),
         })
     }
 
@@ -208,8 +208,11 @@ impl Source {
                 state.records_behind = records_behind.map(|behind| behind + count);
                 self.apply(view, pulled)?
             }
-            // Compaction has overtaken the view. The next fetch loads the snapshot.
-            Ok(Fetched::Update(Update::NeedsLoad)) => View::new(),
+            // Compaction has overtaken the view, or a restore has lost some of it. The next fetch loads it.
+            Ok(Fetched::Update(Update::NeedsLoad)) => {
+                *lock(&self.priority_stream) = None;
+                View::new()
+            }
             Err(error) if error.code() == Code::Trimmed => {
                 return Err(Error::new(
                     Code::TooOld,

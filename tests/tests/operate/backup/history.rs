@@ -6,7 +6,7 @@ use std::pin::pin;
 use backup::{ErrorKind, S3Options, Store};
 use bytes::Buf;
 use client::Transaction;
-use common::catalog::Fork;
+use common::catalog::{Fork, ttl_name};
 use common::message::{ReadRows, RowQuery};
 use common::record::Record;
 use common::{Code, IdempotencyId, StreamId, Version};
@@ -15,7 +15,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, OffsetForLeaderEpochRequest};
-use millrace_client::{Config, Database, Offset, PullOptions, Start};
+use millrace_client::{Config, Database, Offset, PullOptions, Retention, Start, Table};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
 use super::disaster::committed_offset;
@@ -114,6 +114,71 @@ fn a_reader_cannot_resume_from_a_commit_that_a_restore_has_taken_back() {
         let refusal = client.commit(transaction).await.unwrap_err().to_string();
         assert!(refusal.contains("only a restore"), "{refusal}");
     });
+}
+
+#[test]
+fn a_client_that_outlives_a_restore_keeps_no_lost_row_or_position() {
+    let scratch = Scratch::new();
+    let mut node = scratch.start("node", &[]);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let put = async |table: &Table, value: &str| {
+            db.run(async |tx| tx.put(table, "k", value)).await.unwrap();
+        };
+        let get = async |table: &Table| db.run(async |tx| tx.get(table, "k").await).await.unwrap();
+        let (idle, busy) = (db.table("idle").await.unwrap(), db.table("busy").await.unwrap());
+        put(&idle, "kept").await;
+        scratch.back_up(&node);
+        for table in [&idle, &busy] {
+            assert_ne!(get(table).await.as_deref(), Some(&b"lost"[..]));
+            put(table, "lost").await;
+            assert_eq!(get(table).await.unwrap(), "lost");
+        }
+        let follow = PullOptions::new().offset(Offset(1)).follow();
+        let mut pull = db.pull(&[idle.stream()], follow).await.unwrap();
+        pull.next_batch().await.unwrap().unwrap();
+
+        restore_in_place(&scratch, &mut node);
+        // It gets the offset of the lost put.
+        node.cli(&["table", "put", "busy", "k", "new"]);
+        assert_eq!(get(&idle).await.unwrap(), "kept");
+        assert_eq!(get(&busy).await.unwrap(), "new");
+        assert_eq!(pull.next_batch().await.unwrap_err().code(), Code::AbandonedVersion);
+    });
+}
+
+#[test]
+fn a_client_that_outlives_a_restore_keeps_no_lost_stream_or_setting() {
+    let scratch = Scratch::new();
+    let mut node = scratch.start("node", &[]);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let (orders, table) = (db.stream("orders").await.unwrap(), db.table("t").await.unwrap());
+        let put =
+            async || db.run(async |tx| tx.put_with_ttl(&table, "k", "v", HANG)).await.unwrap();
+        let has_ttls = async || {
+            let name = ttl_name(table.stream().id());
+            db.session().catalog(move |catalog| catalog.find(&name).is_some()).await.unwrap()
+        };
+        scratch.back_up(&node);
+        db.retain(&orders, Retention::Forever).await.unwrap();
+        put().await;
+        assert!(has_ttls().await);
+        assert_eq!(db.retention(&orders).await.unwrap(), Retention::Forever);
+
+        restore_in_place(&scratch, &mut node);
+        assert!(!has_ttls().await);
+        assert_eq!(db.retention(&orders).await.unwrap(), Retention::UntilConsumed);
+        put().await;
+        assert!(has_ttls().await);
+    });
+}
+
+fn restore_in_place(scratch: &Scratch, node: &mut Node) {
+    node.kill();
+    fs::remove_dir_all(node.directory()).unwrap();
+    let _ = scratch.try_restore("node", &[]).with_code(0);
+    node.start_again();
 }
 
 #[test]
