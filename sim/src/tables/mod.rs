@@ -50,6 +50,7 @@ pub(crate) struct Workload {
     has_old_connections: bool,
     /// The processes that have reached each phase.
     reached: RefCell<BTreeMap<Phase, BTreeSet<NodeId>>>,
+    has_typed_table: Cell<bool>,
     history: RefCell<History>,
     adds: RefCell<counters::Adds>,
     disks: RefCell<BTreeMap<NodeId, Rc<Stored>>>,

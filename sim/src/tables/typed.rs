@@ -11,26 +11,45 @@ const TABLE: &str = "typed";
 const CHANGES: &str = "tables.definition_changes";
 /// The catalog is never trimmed, and simulated disks are small.
 const CHANGES_MAX: u64 = 8;
+/// The errors of a process whose table another has changed.
+const OUTDATED: [Code; 3] = [Code::UnknownStream, Code::SchemaMismatch, Code::StreamExists];
 
 impl Application {
     pub(super) async fn use_typed_table(&self, db: &Database) -> Result<()> {
+        self.if_supported(self.take_typed_step(db).await)
+    }
+
+    async fn take_typed_step(&self, db: &Database) -> Result<()> {
         let may_change = self.workload.counts.borrow().get(CHANGES) < Some(&CHANGES_MAX);
-        let step = async {
-            let table = open(db).await?;
-            match self.below(6) {
-                0 if may_change => self.replace(db, &table).await,
-                1 if may_change => self.add_column(db, &table).await,
-                2 => put_misfit(db, &table).await,
-                _ => self.put_row(db, &table).await,
-            }
+        let table = self.open_typed(db).await?;
+        let result = match self.below(6) {
+            0 if may_change => self.replace(db, &table).await,
+            1 if may_change => self.add_column(db, &table).await,
+            2 => put_misfit(db, &table).await,
+            _ => self.put_row(db, &table).await,
         };
-        match step.await {
-            // Another process has changed the table since it was opened.
-            Err(error) if matches!(error.code(), Code::UnknownStream | Code::SchemaMismatch) => {
+        match result {
+            Err(error) if OUTDATED.contains(&error.code()) => {
+                let now = self.open_typed(db).await?;
+                let id = table.stream().id();
+                let has_changed = now.stream().id() != id || schema_of(&now) != schema_of(&table);
+                assert!(has_changed, "I34: {id} is unchanged, but: {error}");
                 Ok(())
             }
-            result => self.if_supported(result),
+            result => result,
         }
+    }
+
+    async fn open_typed(&self, db: &Database) -> Result<Table> {
+        if !self.workload.has_typed_table.get() {
+            match db.typed_table(TABLE, &"k bigint primary key, n smallint".parse()?).await {
+                // Otherwise another process has created and changed it meanwhile.
+                Err(error) if !self.workload.has_typed_table.get() => return Err(error),
+                _ => self.workload.has_typed_table.set(true),
+            }
+        }
+        let found = db.existing_table(TABLE).await;
+        found.inspect_err(|error| self.assert_transient(error))
     }
 
     async fn put_row(&self, db: &Database, table: &Table) -> Result<()> {
@@ -40,7 +59,7 @@ impl Application {
         put.inspect_err(|error| assert!(error.code() != Code::SchemaMismatch, "{error}"))?;
         loop {
             self.pause(5).await;
-            let table = &open(db).await?;
+            let table = &self.open_typed(db).await?;
             let remove = db.run(async |tx| {
                 let row = tx.get(table, key).await?;
                 assert!(row.is_some(), "I27: {} lacks the row {key}", table.stream().id());
@@ -61,11 +80,7 @@ impl Application {
             self.pause(5).await;
             rows.iter().try_for_each(|(key, row)| tx.put(&new, key, row))
         });
-        match replace.await {
-            // Another replacement came between its two lookups.
-            Err(error) if error.code() == Code::StreamExists => Ok(()),
-            result => result.map(|()| self.count(CHANGES)),
-        }
+        replace.await.map(|()| self.count(CHANGES))
     }
 
     async fn add_column(&self, db: &Database, table: &Table) -> Result<()> {
@@ -75,7 +90,8 @@ impl Application {
         db.run(async |tx| tx.set_schema(table, &schema).await).await?;
         self.count(CHANGES);
         self.pause(30).await;
-        assert!(schema_of(&open(db).await?).column(&name).is_some(), "the column {name} is lost");
+        let now = self.open_typed(db).await?;
+        assert!(schema_of(&now).column(&name).is_some(), "the column {name} is lost");
         Ok(())
     }
 }
@@ -83,16 +99,7 @@ impl Application {
 async fn put_misfit(db: &Database, table: &Table) -> Result<()> {
     let put = db.run(async |tx| tx.put(table, "[0]", r#"{"k":0,"n":40000}"#)).await;
     assert!(put.is_err(), "I34: {} has taken 40000 as a smallint", table.stream().id());
-    put
-}
-
-async fn open(db: &Database) -> Result<Table> {
-    match db.existing_table(TABLE).await {
-        Err(error) if error.code() == Code::UnknownStream => {
-            db.typed_table(TABLE, &"k bigint primary key, n smallint".parse()?).await
-        }
-        found => found,
-    }
+    put.or_else(|error| if error.code() == Code::SchemaMismatch { Ok(()) } else { Err(error) })
 }
 
 fn schema_of(table: &Table) -> &Schema {
