@@ -15,6 +15,7 @@ import org.apache.flink.api.connector.source.ReaderOutput;
 import org.apache.flink.api.connector.source.SourceOutput;
 import org.apache.flink.metrics.groups.OperatorIOMetricGroup;
 import org.apache.flink.metrics.groups.SourceReaderMetricGroup;
+import org.apache.flink.runtime.execution.CancelTaskException;
 
 /** Passes a reader's versions to Flink, with their timestamps, watermarks and metrics. */
 final class Emitter {
@@ -72,6 +73,10 @@ final class Emitter {
         pending.noteEmitted(response);
         long timeMs = Math.max(commitTimeMs, watermarkMs + 1);
         for (var record : response.getRecordsList()) {
+            // A large version can take minutes in a slow query.
+            if (Thread.currentThread().isInterrupted()) {
+                throw new CancelTaskException();
+            }
             long timestamp = scan.timestamps() == Scan.Timestamps.OFFSET ? record.getOffset() : timeMs;
             var row = LogRecord.of(record, version, timeMs);
             outputs.getOrDefault(row.stream(), output).collect(row, timestamp);
