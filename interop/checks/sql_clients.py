@@ -87,9 +87,16 @@ def locate_errors(frontend: Frontend, node: Millrace) -> None:
     session = frontend.connect()
     session.execute("CREATE TABLE d (k int PRIMARY KEY, v date NOT NULL)")
     node.cli("table", "put", "d", "[7]", '{"k":7,"v":"infinity"}')
-    show = "\\echo :LAST_ERROR_MESSAGE\n"
-    script = f"SELECT k FROM d;\n{show}COPY d FROM STDIN CSV;\n1,2026-03-01\n2,\n\\.\n{show}"
-    errors = program("psql", "-Xq", frontend.url, stdin=script)
+    errors = ""
+    try:
+        session.execute("SELECT k FROM d")
+    except psycopg.NotSupportedError as error:
+        errors += str(error)
+    try:
+        with session.cursor().copy("COPY d FROM STDIN CSV") as copy:
+            copy.write("1,2026-03-01\n2,\n")
+    except psycopg.IntegrityError as error:
+        errors += str(error)
     expect('column v of the stored row {"k":7' in errors and "COPY row 2: null value" in errors, errors)
 
 
