@@ -138,9 +138,9 @@ class CatalogTest extends SqlTestBase {
 
     @Test
     void aRestoreAllowsNewColumnsBranchesAndParallelism(@TempDir Path path) throws Exception {
-        create(catalog(), "early", "extra", "copied", "swapped", "grouped");
-        client.transact(put("early", 0, 3).mergeFrom(put("swapped", 5, 0).build()).build());
-        String copy = "copied /*+ OPTIONS('sink.parallelism' = '2') */ (k, n) SELECT k, n FROM early";
+        create(catalog(), "base", "extra", "copied", "swapped", "grouped");
+        client.transact(put("base", 0, 3).mergeFrom(put("swapped", 5, 0).build()).build());
+        String copy = "copied /*+ OPTIONS('sink.parallelism' = '2') */ (k, n) SELECT k, n FROM base";
         String group = "grouped SELECT n, SUM(k) FROM swapped GROUP BY n";
         String plain = "table.exec.sink.upsert-materialize=NONE";
         var job = start(catalog(plain), copy, group);
@@ -148,7 +148,7 @@ class CatalogTest extends SqlTestBase {
         awaitSum("grouped", 5, job);
         String saved = "execution.state-recovery.path="
                 + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
-        for (String table : List.of("early", "copied", "swapped")) {
+        for (String table : List.of("base", "copied", "swapped")) {
             var schema = client.describeStream(table).getSchema().toBuilder();
             schema.addColumnsBuilder().setName("note").setType("text");
             client.setSchema(table, schema.build());
