@@ -24,9 +24,10 @@ final class OperatorIds {
     }
 
     /** Also adds those operators and the sink to the {@link Scan#dependents} of their scans. */
-    static void assign(String target, Transformation<?> input) {
-        new OperatorIds(target).visit(input);
-        register("the sink of " + target, input);
+    static void assign(MutationEncoder sink, Transformation<?> input) {
+        new OperatorIds(sink.stream()).visit(input);
+        String name = register("the sink of " + sink.stream(), input);
+        scans(input).forEach(of -> of.dependents().put(name, QueryPaths.between(of, input, sink.key())));
     }
 
     /** Returns what identifies the step's output. */
@@ -45,13 +46,13 @@ final class OperatorIds {
         return visited.get(step);
     }
 
-    /** Returns the name, made unique. A scan's rows may reach the step by several branches. */
+    /** Returns the name, made unique. */
     private static String register(String name, Transformation<?> step) {
         var scans = scans(step);
         if (scans.stream().anyMatch(scan -> scan.dependents().containsKey(name))) {
             return register(name + "+", step);
         }
-        scans.forEach(scan -> scan.dependents().put(name, QueryPaths.between(scan, step)));
+        scans.forEach(scan -> scan.dependents().put(name, List.of()));
         return name;
     }
 

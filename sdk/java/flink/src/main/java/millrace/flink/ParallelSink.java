@@ -47,7 +47,7 @@ record ParallelSink(Configuration options, MutationEncoder encoder, Schema schem
         return new DataStreamSinkProvider() {
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
-                OperatorIds.assign(encoder.stream(), rows.getTransformation());
+                OperatorIds.assign(encoder, rows.getTransformation());
                 var sink =
                         rows.sinkTo(ParallelSink.this).name("Millrace " + name).uid("millrace-writer-" + name)
                         .setParallelism(getParallelism().orElse(rows.getParallelism()));

@@ -20,7 +20,7 @@ import org.apache.flink.streaming.api.transformations.SourceTransformation;
  * @param id for the sinks after it, within one job graph
  * @param table its name in Flink; empty without a plan
  * @param plan null unless the table is read by its schema
- * @param dependents the operators whose state needs all its rows, and the steps on each path to them.
+ * @param dependents the operators whose state needs all its rows, with a sink's {@link QueryPaths}.
  *     Sinks add them while the job is built
  */
 record Scan(UUID id, String table, Configuration options, TablePlan plan, Timestamps timestamps,

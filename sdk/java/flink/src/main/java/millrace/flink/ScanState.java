@@ -33,7 +33,7 @@ record ScanState(long end, Map<String, UUID> queries) {
     static final class Serializer implements SimpleVersionedSerializer<ScanState> {
         @Override
         public int getVersion() {
-            return 5;
+            return 6;
         }
 
         @Override
@@ -53,8 +53,8 @@ record ScanState(long end, Map<String, UUID> queries) {
             checkState(format <= getVersion(), "the source's state has the unknown format %s", format);
             var in = new DataInputDeserializer(bytes);
             var state = new ScanState(format == 1 ? -1 : in.readLong(), new TreeMap<>());
-            // What follows in formats 3 and 4 cannot be compared with these digests.
-            while (format > 4 && in.available() > 0) {
+            // What follows in formats 3 to 5 cannot be compared with these digests.
+            while (format > 5 && in.available() > 0) {
                 state.queries.put(in.readUTF(), new UUID(in.readLong(), in.readLong()));
             }
             return state;

@@ -14,7 +14,6 @@ import org.apache.flink.api.common.functions.OpenContext;
 import org.apache.flink.api.common.functions.RichFlatMapFunction;
 import org.apache.flink.api.common.typeinfo.TypeInformation;
 import org.apache.flink.api.common.typeinfo.Types;
-import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.datastream.SingleOutputStreamOperator;
@@ -38,8 +37,6 @@ import org.apache.flink.util.Collector;
 /** A source table without a format, which is read by its stream's schema. */
 final class TypedSource implements ScanTableSource, LookupTableSource, SupportsProjectionPushDown,
         SupportsReadingMetadata, SupportsSourceWatermark, SupportsWatermarkPushDown {
-    private static final String ID_PREFIX = "millrace-";
-
     private final Configuration options;
     private final TablePlan plan;
     private final String name;
@@ -134,10 +131,6 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
         return "Millrace";
     }
 
-    static boolean isOwn(Transformation<?> step) {
-        return step.getUid() != null && step.getUid().startsWith(ID_PREFIX);
-    }
-
     private DataStream<LogRecord> pull(StreamExecutionEnvironment flink, RowDecoder decoder) {
         var timestamps = isBatch ? Scan.Timestamps.OFFSET
                 : watermarks == null ? Scan.Timestamps.COMMIT_TIME : Scan.Timestamps.ROW;
@@ -168,7 +161,7 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
 
     /** Flink's own ids change when a job gains a table. Its planner merges the scans with equal options. */
     private <T> DataStream<T> identify(SingleOutputStreamOperator<T> operator, String role) {
-        return isBatch ? operator : operator.uid(ID_PREFIX + role + "-" + name);
+        return isBatch ? operator : operator.uid("millrace-" + role + "-" + name);
     }
 
     private boolean isInsertOnly() {

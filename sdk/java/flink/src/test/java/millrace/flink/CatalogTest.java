@@ -75,8 +75,8 @@ class CatalogTest extends SqlTestBase {
         first.getPartBuilder().setWriter("w").addStreams("debits").addStreams("credits");
         client.transact(first.build());
         Thread.sleep(500);
-        String saved = job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
-        job = sums(catalog("execution.state-recovery.path=" + saved, "parallelism.default=3"));
+        String saved = stop(job, path);
+        job = sums(catalog(saved, "parallelism.default=3"));
         Thread.sleep(1000);
         client.transact(put("credits", 31, 1).setPart(first.getPartBuilder().setIsLast(true)).build());
         book(32, 60, job);
@@ -103,8 +103,7 @@ class CatalogTest extends SqlTestBase {
         client.transact(put("eu", 1, 3).mergeFrom(put("us", 1, 10).build()).build());
         var job = start(catalog(), "total SELECT 0, SUM(n) FROM eu");
         awaitSum("total", 3, job);
-        String saved = "execution.state-recovery.path="
-                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        String saved = stop(job, path);
         assertFails("has read c.default.eu for", () -> start(
                 catalog(saved, "execution.state-recovery.ignore-unclaimed-state=true"),
                 "total SELECT 0, SUM(us.n) FROM eu JOIN us ON eu.k = us.k").getJobExecutionResult().get());
@@ -125,8 +124,7 @@ class CatalogTest extends SqlTestBase {
         var plan = PlanReference.fromJsonString(catalog().compilePlanSql(insert).asJsonString());
         var job = catalog().executePlan(plan).getJobClient().orElseThrow();
         awaitSum("small", 3, job);
-        String saved = "execution.state-recovery.path="
-                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        String saved = stop(job, path);
         assertFails("has read c.default.items for", () -> catalog(saved,
                 "execution.state-recovery.ignore-unclaimed-state=true").compilePlanSql(insert + " AND k > 0")
                 .execute().getJobClient().orElseThrow().getJobExecutionResult().get());
@@ -146,8 +144,7 @@ class CatalogTest extends SqlTestBase {
         var job = start(catalog(plain), copy, group);
         awaitSum("copied", 3, job);
         awaitSum("grouped", 5, job);
-        String saved = "execution.state-recovery.path="
-                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        String saved = stop(job, path);
         for (String table : List.of("base", "copied", "swapped")) {
             var schema = client.describeStream(table).getSchema().toBuilder();
             schema.addColumnsBuilder().setName("note").setType("text");
@@ -157,7 +154,7 @@ class CatalogTest extends SqlTestBase {
         job = start(catalog(plain, saved, "parallelism.default=3"),
                 copy + " UNION ALL SELECT * FROM extra", group);
         awaitSum("grouped", 11, job);
-        job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        stop(job, path);
         assertEquals("+I[7]", select(catalog(BATCH), "(SELECT SUM(n) FROM copied)"));
         assertFails("declare no PRIMARY KEY",
                 () -> discard(catalog(), "extra /*+ OPTIONS('streams' = 'extra;grouped') */"));
@@ -190,8 +187,7 @@ class CatalogTest extends SqlTestBase {
             awaitSum("north_sum", 5 * count, job);
             client.transact(put("north", count + 1, 1).build());
         }
-        String saved = "execution.state-recovery.path="
-                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        String saved = stop(job, path);
         assertFails("has read c.default.prices for", () -> start(catalog(saved), join,
                 "pairs SELECT a.k, b.n FROM %s a JOIN %<s b ON a.n = b.k".formatted(prices))
                 .getJobExecutionResult().get());
@@ -254,7 +250,7 @@ class CatalogTest extends SqlTestBase {
         part.getPartBuilder().setIsLast(true);
         client.transact(part.build());
         awaitSum("both_sum", 2, job);
-        job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+        stop(job, path);
         assertTrue(client.describeStream("early").getCursors(0).getVersion() >= version);
     }
 
@@ -323,6 +319,12 @@ class CatalogTest extends SqlTestBase {
         return all.execute().getJobClient().orElseThrow();
     }
 
+    /** Returns the setting that restores it. */
+    private static String stop(JobClient job, Path path) throws Exception {
+        return "execution.state-recovery.path="
+                + job.stopWithSavepoint(false, path.toString(), SavepointFormatType.CANONICAL).get();
+    }
+
     private static JobClient sums(TableEnvironment flink) {
         String sum = "%s_sum /*+ OPTIONS('sink.group' = 'sums') */ SELECT 0, SUM(n) FROM %<s";
         return start(flink, sum.formatted("debits"), sum.formatted("credits"));
@@ -341,10 +343,6 @@ class CatalogTest extends SqlTestBase {
     }
 
     private static TableEnvironment catalog(String... settings) {
-        var flink = flink(settings);
-        flink.executeSql("CREATE CATALOG c WITH ('type' = 'millrace', 'addresses' = '" + node.address()
-                + "')");
-        flink.useCatalog("c");
-        return flink;
+        return withCatalog(flink(settings));
     }
 }

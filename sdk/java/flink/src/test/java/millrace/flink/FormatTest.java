@@ -49,7 +49,8 @@ class FormatTest extends ConnectorTestBase {
         assertEquals("0000000000000007" + "000161" + "00000000000000010000000000000002",
                 HEX.formatHex(serializer.serialize(state)));
         assertEquals(new ScanState(7, Map.of()), serializer.deserialize(4, serializer.serialize(state)));
-        assertEquals(state, serializer.deserialize(5, serializer.serialize(state)));
+        assertEquals(new ScanState(7, Map.of()), serializer.deserialize(5, serializer.serialize(state)));
+        assertEquals(state, serializer.deserialize(6, serializer.serialize(state)));
     }
 
     @Test

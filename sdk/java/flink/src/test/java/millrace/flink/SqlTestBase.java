@@ -31,6 +31,13 @@ abstract class SqlTestBase extends ConnectorTestBase {
         return TableEnvironment.create(job(settings));
     }
 
+    static <T extends TableEnvironment> T withCatalog(T flink) {
+        flink.executeSql("CREATE CATALOG c WITH ('type' = 'millrace', 'addresses' = '" + node.address()
+                + "')");
+        flink.useCatalog("c");
+        return flink;
+    }
+
     static Configuration job(String... settings) {
         var all = settings("parallelism.default=2", "execution.checkpointing.interval=100ms",
                 "restart-strategy.type=none", "pipeline.generic-types=false", "execution.target=remote",

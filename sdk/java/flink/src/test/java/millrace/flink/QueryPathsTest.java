@@ -1,0 +1,82 @@
+package millrace.flink;
+
+import static org.junit.jupiter.api.Assertions.assertAll;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
+import org.junit.jupiter.api.Test;
+
+/** Which changes of a query a restore allows. Each line is a query with {old|new} parts. */
+class QueryPathsTest extends SqlTestBase {
+    private static final String CHANGE = "\\{(.*?)\\|(.*?)}";
+
+    @Test
+    void keysFiltersAndStateMustStay() {
+        check(false, """
+                {k, n|n, k} FROM a
+                k + {1|2}, n FROM a
+                IF(s = '{k|n}, ]', k, n), n FROM a
+                `x, y` + {1|2}, `x, y` FROM a
+                k, n FROM a WHERE n > {1|2}
+                k, n FROM a UNION ALL SELECT {k, n|n, k} FROM b
+                {n, SUM(k)|SUM(k), n} FROM a GROUP BY n
+                n, SUM(k * {2|3}) FROM a GROUP BY n
+                k, SUM(n) FROM (SELECT k, n FROM a UNION ALL SELECT {k, n|n, k} FROM b) GROUP BY k
+                k, SUM(n) FROM (SELECT {k, n|n, k} FROM a UNION ALL SELECT k, n FROM b) GROUP BY k
+                0, SUM(x - y) FROM (SELECT k AS x, n AS y FROM a UNION ALL SELECT {k, n|n, k} FROM b)
+                0, SUM(x - y) FROM (SELECT {k AS x, n|n AS x, k} AS y FROM a UNION ALL SELECT k, n FROM b)
+                0, SUM(x - y) FROM (SELECT m AS x, n AS y FROM a UNION ALL SELECT {m, n|n, m} FROM b)
+                0, SUM(x - y) FROM (SELECT {m AS x, n|n AS x, m} AS y FROM a UNION ALL SELECT m, n FROM b)
+                0, SUM(x - y) FROM (SELECT m + {1|2} AS x, n AS y FROM a UNION ALL SELECT m, n FROM b)
+                x - y, y FROM (SELECT k AS x, n AS y FROM a UNION ALL SELECT {k, n|n, k} FROM b)
+                a.k, b.n FROM a JOIN (SELECT k, n + {1|2} AS n FROM b) b ON a.k = b.k
+                0, SUM({l|b}.n) FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
+                l.k, b.n FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.n + {1|2} = b.k
+                k, {n|m} FROM (SELECT *, ROW_NUMBER() OVER (ORDER BY p) r FROM timed) WHERE r = 1
+                """);
+    }
+
+    @Test
+    void valuesAndNewBranchesMayChange() {
+        check(true, """
+                k, {n|m} FROM a
+                k, {n|n + CHAR_LENGTH(s)} FROM a WHERE m > 1
+                k + 1 AS {x|y}, IF(s = '{(|, ]}', n, m) FROM a
+                k, n * 2 FROM a {|UNION ALL SELECT n, k FROM b}
+                n, SUM(k) {|+ 1} FROM a GROUP BY n
+                m, SUM(n) FROM (SELECT m, n FROM a {|UNION ALL SELECT n, k FROM b}) GROUP BY m
+                a.k, a.n {+|-} b.n FROM a JOIN b ON a.k = b.k
+                l.k, l.{n|m} FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
+                """);
+    }
+
+    private static void check(boolean isAllowed, String queries) {
+        assertAll(queries.lines().map(query -> () -> {
+            var before = describe(query.replaceAll(CHANGE, "$1"));
+            var after = describe(query.replaceAll(CHANGE, "$2"));
+            assertEquals(isAllowed, after.entrySet().containsAll(before.entrySet()),
+                    query + "\n" + before + "\n" + after);
+        }));
+    }
+
+    private static Map<String, String> describe(String query) {
+        var job = new StreamExecutionEnvironment(job("table.exec.sink.upsert-materialize=NONE"));
+        var flink = withCatalog(StreamTableEnvironment.create(job));
+        String create = "CREATE TABLE IF NOT EXISTS %s (k INT PRIMARY KEY NOT ENFORCED, n INT%s)";
+        for (String name : List.of("a", "b")) {
+            flink.executeSql(create.formatted(name, ", m INT, s STRING, `x, y` INT"));
+        }
+        flink.executeSql(create.formatted("target", ""));
+        flink.executeSql("CREATE TEMPORARY VIEW timed AS SELECT *, PROCTIME() AS p FROM a");
+        flink.createStatementSet().addInsertSql("INSERT INTO target SELECT " + query).attachAsDataStream();
+        var tables = new TreeMap<String, String>();
+        for (var step : job.getTransformations()) {
+            Scan.before(step).forEach(scan -> tables.put(scan.table(), scan.dependents().toString()));
+        }
+        return tables;
+    }
+}
