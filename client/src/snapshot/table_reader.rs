@@ -11,7 +11,9 @@
 //!
 //! The caller starts each load, because it decides what happens to the old rows meanwhile.
 
-use common::catalog::{Entry, priority_name};
+use std::sync::Arc;
+
+use common::catalog::{Entry, Fork, priority_name};
 use common::internal::Selector;
 use common::message::StreamState;
 use common::{Code, Offset, StreamId, Version};
@@ -95,6 +97,7 @@ impl TableReader {
             options,
             priority_stream: None,
             looked_up: Version::ZERO,
+            forks: Arc::default(),
             pulls_catalog: false,
         };
         Self { table: Some(table), ..reader }
@@ -107,6 +110,7 @@ impl TableReader {
         // Also after a failure, which a deletion may have caused.
         self.read_catalog().await?;
         let through = loaded?;
+        self.forks().iter().try_for_each(|fork| fork.check_position(through))?;
         match &self.state {
             State::Trimmed(error) if through <= self.through => Err(error.clone()),
             _ => self.open(through).await,
@@ -129,7 +133,7 @@ impl TableReader {
         }
         let State::Following(reader) = &mut self.state else { return Ok(Update::NeedsLoad) };
         let pulled = reader.next(want).await;
-        if self.table.is_some() && self.has_met_restore(&pulled).await {
+        if self.has_met_restore(&pulled).await {
             self.state = State::New;
             return Ok(Update::NeedsLoad);
         }
@@ -169,6 +173,12 @@ impl TableReader {
         self.table.as_ref()?.priority_stream
     }
 
+    /// The restores before a table's load. Its rows must not be read at a version that they have abandoned.
+    #[must_use]
+    pub fn forks(&self) -> Arc<[Fork]> {
+        self.table.as_ref().map(|table| table.forks.clone()).unwrap_or_default()
+    }
+
     async fn read_snapshots(&self, sink: &mut impl SnapshotSink) -> Result<Version, Error> {
         if let Some(table) = &self.table {
             let state = table.describe_complete(&self.handle).await?;
@@ -202,13 +212,15 @@ impl TableReader {
     async fn read_catalog(&mut self) -> Result<(), Error> {
         let Some(table) = &mut self.table else { return Ok(()) };
         let id = table.options.id;
-        let selectors = vec![Selector::Deleted(id), Selector::Name(priority_name(id))];
+        let selectors = vec![Selector::Id(id), Selector::Name(priority_name(id))];
         let (version, catalog) = self.handle.look_up_with_version(selectors).await?;
-        if catalog.is_deleted(id) {
+        // A restore may also have lost its creation.
+        if !catalog.contains(id) {
             return Err(table.deleted());
         }
         table.priority_stream = catalog.find(&priority_name(id));
         table.looked_up = version;
+        table.forks = catalog.forks().map(|of| Fork::new(of.restored, of.version)).collect();
         Ok(())
     }
 
@@ -237,8 +249,11 @@ impl TableReader {
 
     /// The caller may then have rows that the cluster has lost. It waits only after an error.
     async fn has_met_restore(&self, pulled: &Result<Pulled, Error>) -> bool {
+        let Some(table) = &self.table else { return false };
+        let known = self.through.max(table.looked_up);
         match pulled {
-            Ok(pulled) => pulled.has_fork(),
+            // A pull without the catalog sees only the jump in versions.
+            Ok(pulled) => pulled.has_fork() || pulled.through > known.plus(Fork::VERSION_MARGIN),
             // A restored cluster uses the lost records' offsets again.
             Err(error) if error.code() == Code::Corrupt => {
                 let catalog = self.handle.look_up(Vec::new()).await;
@@ -292,6 +307,7 @@ struct Table {
     priority_stream: Option<StreamId>,
     /// The table was not deleted through this version.
     looked_up: Version,
+    forks: Arc<[Fork]>,
     pulls_catalog: bool,
 }
 

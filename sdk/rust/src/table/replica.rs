@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use client::handle::SessionHandle;
 use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
 use client::{Error, Pulled, RecordRun, View, ViewLoader, snapshot};
+use common::catalog::Fork;
 use common::message::StreamState;
 use common::{Code, StreamId, Version};
 use futures_util::FutureExt;
@@ -51,6 +52,8 @@ struct Source {
 #[derive(Default)]
 struct State {
     view: View,
+    /// The restores in the view's history.
+    forks: Arc<[Fork]>,
     /// Continues after the view. `None` during a fetch, before the first, and after a failure.
     reader: Option<TableReader>,
     /// Records applied since the view was last up to date. `None` if it never was.
@@ -102,6 +105,7 @@ impl Replica {
             let fetch = {
                 let state = &mut *lock(&self.state);
                 if state.view.through() >= version {
+                    state.forks.iter().try_for_each(|fork| fork.check_position(version))?;
                     self.replay().note_replayed(state.records_behind.replace(0).unwrap_or(0));
                     return Ok(read(&mut state.view));
                 }
@@ -221,6 +225,7 @@ impl Source {
             }
             Err(error) => return Err(error),
         };
+        state.forks = reader.forks();
         state.reader = Some(reader);
         Ok(())
     }

@@ -2,9 +2,12 @@
 
 use client::PullFrom;
 use client::handle::SessionHandle;
+use common::internal::Selector;
 use common::wire::STREAM_END_PROTOCOL;
+use futures_util::TryFutureExt;
 use futures_util::future::try_join;
 
+use super::version::retry_if_abandoned;
 use super::{Attempt, Transaction};
 use crate::{Code, Offset, Result, Stream, StreamId, Version};
 
@@ -28,7 +31,7 @@ impl Transaction {
         let id = self.keep_error(stream.id_in(db))?;
         loop {
             let version = self.current_version().await?;
-            let read = async { Ok(next_offset_at(&db.0.session, id, version).await?) };
+            let read = next_offset_at(&db.0.session, id, version).map_err(retry_if_abandoned);
             let stored = db.until(*deadline, "a stream's offset", Box::pin(read)).await.flatten();
             let accepted = self.update(|open| {
                 let stored = stored?;
@@ -47,11 +50,18 @@ async fn next_offset_at(
     stream: StreamId,
     version: Version,
 ) -> Result<Offset, client::Error> {
-    let (states, ()) = try_join(
+    let (states, catalog) = try_join(
         session.describe_at(vec![stream], version),
-        session.check_not_deleted(vec![stream]),
+        session.look_up(vec![Selector::Id(stream)]),
     )
     .await?;
+    catalog.check_position(version)?;
+    if !catalog.contains(stream) {
+        return Err(client::Error::new(
+            Code::UnknownStream,
+            format!("stream {stream} was deleted"),
+        ));
+    }
     session.require_protocol(STREAM_END_PROTOCOL, "reading a stream's next offset").await?;
     let state = states[0];
     if state.last_version <= version {

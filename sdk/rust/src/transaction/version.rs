@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use super::{Attempt, Isolation, Open, Transaction};
 use crate::retry::reads_hold;
 use crate::table::IfTooOld;
-use crate::{Code, Result, Table, Version};
+use crate::{Code, Error, Result, Table, Version};
 
 /// An attempt with more reads could spend its whole timeout on round trips.
 const MANY_READS: u64 = 500;
@@ -77,9 +77,8 @@ impl Transaction {
         if_too_old: IfTooOld,
     ) -> Result<Rows> {
         let Attempt { db, deadline, .. } = &*self.attempt;
-        Ok(db
-            .until(*deadline, "a table's rows", pin!(table.rows(db, version, query, if_too_old)))
-            .await??)
+        let rows = pin!(table.rows(db, version, query, if_too_old));
+        db.until(*deadline, "a table's rows", rows).await?.map_err(retry_if_abandoned)
     }
 
     /// Fetches the table's changes while the first read version is on its way.
@@ -146,5 +145,13 @@ impl Open {
         // Snapshot reads are not recorded, so they cannot be checked.
         self.is_version_fixed |= isolation == Isolation::Snapshot;
         self.buffer.read_version == Some(version)
+    }
+}
+
+/// After a restore, the next attempt gets a read version of the new history.
+pub(super) fn retry_if_abandoned(error: client::Error) -> Error {
+    match error.code() {
+        Code::AbandonedVersion => Error::new(Code::TooOld, "a restore has lost the read version"),
+        _ => error.into(),
     }
 }

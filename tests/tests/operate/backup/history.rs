@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
 use bytes::Buf;
-use client::Transaction;
+use client::{PullFrom, Transaction};
 use common::catalog::{Fork, ttl_name};
 use common::message::{ReadRows, RowQuery};
 use common::record::Record;
@@ -15,7 +15,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, OffsetForLeaderEpochRequest};
-use millrace_client::{Config, Database, Offset, PullOptions, Retention, Start, Table};
+use millrace_client::{Config, Database, Offset, PullOptions, Retention, RunOptions, Start, Table};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
 use super::disaster::committed_offset;
@@ -137,12 +137,23 @@ fn a_client_that_outlives_a_restore_keeps_no_lost_row_or_position() {
         let follow = PullOptions::new().offset(Offset(1)).follow();
         let mut pull = db.pull(&[idle.stream()], follow).await.unwrap();
         pull.next_batch().await.unwrap().unwrap();
+        // Without the catalog, only the offsets show a restore.
+        let from = PullFrom::after(vec![busy.stream().id()], Version::ZERO).raw();
+        let mut raw = db.session().reader(from).await.unwrap();
+        let mut next_raw = async || loop {
+            match raw.next(Version::ZERO).await {
+                Ok(pulled) if pulled.batches.is_empty() => {}
+                result => break result,
+            }
+        };
+        next_raw().await.unwrap();
 
         restore_in_place(&scratch, &mut node);
         // It gets the offset of the lost put.
         node.cli(&["table", "put", "busy", "k", "new"]);
         assert_eq!(get(&idle).await.unwrap(), "kept");
         assert_eq!(get(&busy).await.unwrap(), "new");
+        assert_eq!(next_raw().await.unwrap_err().code(), Code::Corrupt);
         assert_eq!(pull.next_batch().await.unwrap_err().code(), Code::AbandonedVersion);
     });
 }
@@ -171,6 +182,41 @@ fn a_client_that_outlives_a_restore_keeps_no_lost_stream_or_setting() {
         assert_eq!(db.retention(&orders).await.unwrap(), Retention::UntilConsumed);
         put().await;
         assert!(has_ttls().await);
+    });
+}
+
+#[test]
+fn a_transaction_that_outlives_a_restore_does_not_mix_the_histories() {
+    let scratch = Scratch::new();
+    let mut node = scratch.start("node", &[]);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let (first, second) = (db.table("first").await.unwrap(), db.table("second").await.unwrap());
+        let events = db.stream("events").await.unwrap();
+        scratch.back_up(&node);
+        let newer = db.table("newer").await.unwrap();
+        let write = db.run(async |tx| {
+            tx.put(&first, "k", "lost")?;
+            tx.put(&second, "k", "lost")?;
+            tx.append(&events, "lost")
+        });
+        write.await.unwrap();
+        let begin = async || {
+            let mut attempts = db.attempts(RunOptions::new().timeout(HANG));
+            let tx = attempts.begin().await.unwrap();
+            assert_eq!(tx.get(&first, "k").await.unwrap().unwrap(), "lost");
+            (attempts, tx)
+        };
+        let (mut attempts, of_row) = begin().await;
+        let (_open, of_offset) = begin().await;
+
+        restore_in_place(&scratch, &mut node);
+        assert_eq!(of_offset.next_offset(&events).await.unwrap_err().code(), Code::TooOld);
+        assert_eq!(of_row.get(&second, "k").await.unwrap_err().code(), Code::TooOld);
+        assert!(attempts.finish(Ok(())).await.unwrap().is_none());
+        assert_eq!(attempts.begin().await.unwrap().get(&first, "k").await.unwrap(), None);
+        let of_lost_table = db.run(async |tx| tx.get(&newer, "k").await).await;
+        assert_eq!(of_lost_table.unwrap_err().code(), Code::UnknownStream);
     });
 }
 
