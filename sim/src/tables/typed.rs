@@ -43,9 +43,11 @@ impl Application {
     async fn open_typed(&self, db: &Database) -> Result<Table> {
         if !self.workload.has_typed_table.get() {
             match db.typed_table(TABLE, &"k bigint primary key, n smallint".parse()?).await {
-                // Otherwise another process has created and changed it meanwhile.
-                Err(error) if !self.workload.has_typed_table.get() => return Err(error),
-                _ => self.workload.has_typed_table.set(true),
+                Ok(_) => self.workload.has_typed_table.set(true),
+                // Another process has created and changed it meanwhile.
+                Err(error)
+                    if self.workload.has_typed_table.get() && OUTDATED.contains(&error.code()) => {}
+                Err(error) => return Err(error),
             }
         }
         let found = db.existing_table(TABLE).await;
