@@ -1,14 +1,12 @@
 package millrace.flink;
 
-import static java.util.stream.Collectors.joining;
+import static millrace.flink.Lineage.digest;
 
 import java.util.Arrays;
-import java.util.Comparator;
 import java.util.List;
 import java.util.Objects;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.streaming.api.transformations.PartitionTransformation;
@@ -18,89 +16,102 @@ import org.apache.flink.table.types.logical.RowType;
 import org.apache.flink.table.types.logical.RowType.RowField;
 
 /**
- * Describes what a restore must keep between a scan and a sink: the operators with state, the filters and
- * the sink's key. Columns are replaced by their expressions, so a projection counts only as far as these
- * use it.
+ * Describes what a restore must keep between a scan and a sink: the operators with state, the filters, the
+ * sink's key, and the expressions that these use. A step that it cannot interpret must not change at all.
  */
 final class QueryPaths {
     private static final Pattern COUNTERS = Pattern.compile("^\\[\\d+]:|\\$cor\\d+");
-    // These come and go with the tables' other columns and a union's branches.
-    private static final Pattern INCIDENTAL =
-            Pattern.compile("DropUpdateBefore|ConstraintEnforcer|StreamRecordTimestampInserter");
+    // These come and go with the tables' other columns and the job's other queries.
+    private static final Pattern INCIDENTAL = Pattern.compile(
+            "DropUpdateBefore|ConstraintEnforcer|StreamRecordTimestampInserter|MiniBatchAssigner");
+    private static final String CALC = "Calc(select=[";
+    private static final Pattern LOOKUP = Pattern.compile("(?s)(?<table>LookupJoin.*?), lookup=(?<keys>.*?)"
+            + "(?<where>, where=.*?)?(?<condition>, joinCondition=.*?)?, select=\\[(?<select>.*)");
+    private static final Pattern APPENDS_COLUMNS = Pattern.compile("(?s)(?<call>(Correlate|WatermarkAssigner"
+            + "|WindowTableFunction).*?)(, select=.*, joinType=(?<join>.*))?");
 
     private QueryPaths() {}
 
     static List<String> between(Scan scan, Transformation<?> last, int[] key) {
-        String used = Arrays.stream(key).mapToObj(columns(last)::get).collect(joining(", "));
-        return paths(scan, last, used).toList();
+        return paths(scan, last)
+                .map(path -> digest(path.rows(), Arrays.stream(key).mapToObj(path.columns()::get).toList()))
+                .toList();
     }
 
-    /** `used` describes the later steps up to the next with state, in terms of this step's columns. */
-    private static Stream<String> paths(Scan scan, Transformation<?> step, String used) {
+    private static Stream<Lineage> paths(Scan scan, Transformation<?> step) {
         if (!Scan.before(step).contains(scan)) {
             return Stream.empty();
         }
-        if (isScan(step)) {
-            // A lookup join's table may have the same names.
-            return Stream.of(replace(used, step, columns(step).stream().map("scan."::concat).toList()));
+        // A source has several steps, of which the last turns records into rows.
+        if (step.getTransitivePredecessors().stream().allMatch(of -> of == step || fields(of).isEmpty())) {
+            var fields = fields(step);
+            return Stream.of(Lineage.of("", fields, index -> digest(fields.get(index).getName())));
         }
-        var inputs = step.getInputs().stream();
-        if (!OperatorIds.isKeyed(step)) {
-            return inputs.flatMap(input -> paths(scan, input, usedBefore(step, input, used)));
-        }
-        // Flink names an aggregate's results after the projection that follows.
-        var positions = IntStream.range(0, columns(step).size()).mapToObj(index -> "#" + index).toList();
-        String later = step.getUid() + replace(used, step, positions);
-        return inputs.flatMap(input -> paths(scan, input, state(step, input))).map(path -> path + later);
+        return step.getInputs().stream().flatMap(input -> paths(scan, input)).map(of -> after(step, of));
     }
 
-    /** A source has several steps, of which the last turns records into rows. */
-    private static boolean isScan(Transformation<?> step) {
-        return step.getTransitivePredecessors().stream().allMatch(of -> of == step || columns(of).isEmpty());
-    }
-
-    /** Operators other than aggregates store whole rows, so the order of the columns matters. */
-    private static String state(Transformation<?> step, Transformation<?> input) {
-        String text = describe(step).replaceAll(" AS (" + anyColumn(step) + ")(?=[,\\]])", "");
-        return text.matches("(?s)\\w*Aggregate.*") ? text : text + columns(input);
-    }
-
-    private static String usedBefore(Transformation<?> step, Transformation<?> input, String used) {
+    private static Lineage after(Transformation<?> step, Lineage input) {
         String text = describe(step);
         if (step instanceof UnionTransformation || step instanceof PartitionTransformation
                 || INCIDENTAL.matcher(text).lookingAt()) {
-            return replace(used, step, columns(input));
+            return new Lineage(input.rows(), fields(step), input.columns());
         }
-        if (text.matches("(?s)(LookupJoin|Correlate).*")) {
-            // What follows lists the columns that it passes on.
-            return text.split(", select=")[0] + " " + used;
+        if (OperatorIds.isKeyed(step)) {
+            return afterOther(step, input);
         }
-        return Calc.parse(text, fields(step), fields(input))
-                .map(calc -> calc.filter() + replace(used, step, calc.expressions()))
-                .orElse(text + " " + used);
+        if (text.startsWith(CALC)) {
+            return afterCalc(step, input, text.substring(CALC.length()));
+        }
+        var lookup = LOOKUP.matcher(text);
+        if (lookup.matches()) {
+            return afterLookup(step, input, lookup);
+        }
+        var appends = APPENDS_COLUMNS.matcher(text);
+        return appends.matches() ? input.filter(appends.group("call"))
+                .extend(appends.group("join"), fields(step), index -> index) : afterOther(step, input);
     }
 
-    /** Replaces the names of the step's columns, outside string literals. */
-    private static String replace(String text, Transformation<?> step, List<String> expressions) {
-        var names = columns(step);
-        var tokens = Pattern.compile("(?U)(?<![\\w$])(" + anyColumn(step) + ")(?![\\w$])|'[^']*'");
-        return tokens.matcher(text).replaceAll(token -> {
-            int index = names.indexOf(token.group());
-            return Matcher.quoteReplacement(index < 0 ? token.group() : expressions.get(index));
+    private static Lineage afterCalc(Transformation<?> step, Lineage input, String select) {
+        var fields = fields(step);
+        var items = Projections.split(select);
+        if (items.size() != fields.size()) {
+            return afterOther(step, input);
+        }
+        String rest = select.substring(String.join(", ", items).length());
+        return Lineage.of(rest.equals("])") ? input.rows() : input.filter(rest).rows(), fields, index -> {
+            var field = fields.get(index);
+            return input.compute(Projections.expression(items.get(index), field.getName()), field);
         });
     }
 
-    private static String anyColumn(Transformation<?> step) {
-        return columns(step).stream().sorted(Comparator.comparing(String::length).reversed())
-                .map(Pattern::quote).collect(joining("|"));
+    /** The keys have the input's names, the condition the output's, and the rest the table's. */
+    private static Lineage afterLookup(Transformation<?> step, Lineage input, Matcher parts) {
+        var items = Projections.split(parts.group("select"));
+        if (items.size() != fields(step).size()) {
+            return afterOther(step, input);
+        }
+        // Flink appends 0 to a name that the input has too.
+        var added = items.stream().skip(input.columns().size())
+                .map(of -> of.replaceFirst("^(" + Lineage.anyName(input.fields()) + ")0$", "$1")).toList();
+        return input.filter(parts.group("keys"))
+                .extend(parts.group("table") + parts.group("where"), fields(step), added::get)
+                .filter(Objects.requireNonNullElse(parts.group("condition"), ""));
+    }
+
+    private static Lineage afterOther(Transformation<?> step, Lineage input) {
+        // Flink names an aggregate's results after the projection that follows.
+        String text = describe(step).replaceAll(" AS (" + Lineage.anyName(fields(step)) + ")(?=[,\\]])", "");
+        // Other operators store or pass on columns that they do not name.
+        var columns = text.matches("(?s)\\w*Aggregate.*") ? List.of() : input.columns();
+        var constants = step.getTransitivePredecessors().stream().map(QueryPaths::describe)
+                .filter(of -> of.startsWith("Values")).toList();
+        String id = OperatorIds.isKeyed(step) ? step.getUid() : "";
+        String rows = digest(input.filter(text).rows(), columns, constants, id);
+        return Lineage.of(rows, fields(step), index -> digest(rows, index));
     }
 
     private static String describe(Transformation<?> step) {
         return COUNTERS.matcher(Objects.requireNonNullElse(step.getDescription(), "")).replaceAll("");
-    }
-
-    private static List<String> columns(Transformation<?> step) {
-        return fields(step).stream().map(RowField::getName).toList();
     }
 
     private static List<RowField> fields(Transformation<?> step) {

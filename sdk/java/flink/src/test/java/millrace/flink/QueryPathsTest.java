@@ -36,7 +36,13 @@ class QueryPathsTest extends SqlTestBase {
                 a.k, b.n FROM a JOIN (SELECT k, n + {1|2} AS n FROM b) b ON a.k = b.k
                 0, SUM({l|b}.n) FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
                 l.k, b.n FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.n + {1|2} = b.k
-                k, {n|m} FROM (SELECT *, ROW_NUMBER() OVER (ORDER BY p) r FROM timed) WHERE r = 1
+                {a|b}.n, 0 FROM timed l JOIN a FOR SYSTEM_TIME AS OF p ON l.k = a.k \
+                    JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
+                u, n FROM a, UNNEST(ARRAY[k, m]) x (u) WHERE u > {1|2}
+                k, y FROM a JOIN (VALUES (1, 2), ({3|4}, 5)) v (x, y) ON n = x
+                CAST(MINUTE(TUMBLE_END(p, INTERVAL '1' MINUTE)) AS INT), SUM(n * {2|3}) FROM timed \
+                    GROUP BY TUMBLE(p, INTERVAL '1' MINUTE)
+                k, {n|m} FROM (SELECT *, ROW_NUMBER() OVER (ORDER BY s) r FROM a) WHERE r = 1
                 """);
     }
 
@@ -47,10 +53,11 @@ class QueryPathsTest extends SqlTestBase {
                 k, {n|n + CHAR_LENGTH(s)} FROM a WHERE m > 1
                 k + 1 AS {x|y}, IF(s = '{(|, ]}', n, m) FROM a
                 k, n * 2 FROM a {|UNION ALL SELECT n, k FROM b}
+                k + 1, n FROM a {|UNION ALL SELECT n, k FROM b}
                 n, SUM(k) {|+ 1} FROM a GROUP BY n
                 m, SUM(n) FROM (SELECT m, n FROM a {|UNION ALL SELECT n, k FROM b}) GROUP BY m
                 a.k, a.n {+|-} b.n FROM a JOIN b ON a.k = b.k
-                l.k, l.{n|m} FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
+                b.n, l.{n|m} FROM timed l JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
                 """);
     }
 
@@ -58,8 +65,7 @@ class QueryPathsTest extends SqlTestBase {
         assertAll(queries.lines().map(query -> () -> {
             var before = describe(query.replaceAll(CHANGE, "$1"));
             var after = describe(query.replaceAll(CHANGE, "$2"));
-            assertEquals(isAllowed, after.entrySet().containsAll(before.entrySet()),
-                    query + "\n" + before + "\n" + after);
+            assertEquals(isAllowed, after.entrySet().containsAll(before.entrySet()), query);
         }));
     }
 
