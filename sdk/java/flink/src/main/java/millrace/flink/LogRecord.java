@@ -1,12 +1,12 @@
 package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
-import static java.nio.file.StandardOpenOption.APPEND;
 
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import millrace.v1.Record;
+import org.apache.flink.api.common.typeinfo.TypeInfo;
 
 /**
  * A record as it was pulled.
@@ -17,7 +17,7 @@ import millrace.v1.Record;
  */
 public record LogRecord(
         String stream, long offset, long version, Op op, byte[] key, byte[] value,
-        Map<String, byte[]> headers, long timeMs, Long eventTimeUs) {
+        @TypeInfo(LogRecordType.Headers.class) Map<String, byte[]> headers, long timeMs, Long eventTimeUs) {
     /** What the record does. */
     public enum Op { APPEND, PUT, DELETE }
 

@@ -1,9 +1,14 @@
 package millrace.flink;
 
 import java.io.IOException;
+import java.lang.reflect.Type;
 import java.util.HashMap;
 import java.util.Map;
 import org.apache.flink.api.common.serialization.SerializerConfig;
+import org.apache.flink.api.common.typeinfo.TypeHint;
+import org.apache.flink.api.common.typeinfo.TypeInfoFactory;
+import org.apache.flink.api.common.typeinfo.TypeInformation;
+import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.api.common.typeutils.TypeSerializer;
 import org.apache.flink.api.common.typeutils.TypeSerializerSnapshot;
 import org.apache.flink.api.common.typeutils.base.TypeSerializerSingleton;
@@ -24,6 +29,17 @@ final class LogRecordType extends GenericTypeInfo<LogRecord> {
     @Override
     public TypeSerializer<LogRecord> createSerializer(SerializerConfig config) {
         return new Serializer();
+    }
+
+    /** Flink 1.20 would use Kryo for a map. Flink 2 keeps its own type, which users' state may have. */
+    public static final class Headers extends TypeInfoFactory<Map<String, byte[]>> {
+        @Override
+        public TypeInformation<Map<String, byte[]>> createTypeInfo(
+                Type type, Map<String, TypeInformation<?>> parameters) {
+            var own = TypeInformation.of(new TypeHint<Map<String, byte[]>>() {});
+            return own instanceof GenericTypeInfo
+                    ? Types.MAP(Types.STRING, TypeInformation.of(byte[].class)) : own;
+        }
     }
 
     private static final class Serializer extends TypeSerializerSingleton<LogRecord> {

@@ -45,6 +45,11 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
         this.options = options;
     }
 
+    /** Overrides a method that only Flink 1.20 has. It would refuse a CREATE TABLE without options. */
+    public boolean supportsManagedTable() {
+        return false;
+    }
+
     @Override
     public void open() {
         // The default timeout suits a running job, but not a mistyped address.

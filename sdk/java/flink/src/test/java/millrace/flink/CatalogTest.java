@@ -152,7 +152,7 @@ class CatalogTest extends SqlTestBase {
         }
         client.transact(put("extra", 1, 4).mergeFrom(put("swapped", 6, 0).build()).build());
         job = start(catalog(plain, saved, "parallelism.default=3"),
-                copy + " UNION ALL SELECT * FROM extra", group);
+                copy + " UNION ALL SELECT k, n FROM extra", group);
         awaitSum("grouped", 11, job);
         stop(job, path);
         assertEquals("+I[7]", select(catalog(BATCH), "(SELECT SUM(n) FROM copied)"));
@@ -285,8 +285,8 @@ class CatalogTest extends SqlTestBase {
         flink.executeSql(
                 declare.formatted("plain", "BYTES", ", 'format' = 'json', 'scan.insert-only' = '*'"));
         for (String table : List.of("typed", "plain")) {
-            var rows = flink.executeSql("SELECT y, COUNT(*) FROM TUMBLE(TABLE " + table
-                    + ", DESCRIPTOR(t), INTERVAL '1' MINUTE) GROUP BY y, window_start, window_end").collect();
+            var rows = flink.executeSql("SELECT y, COUNT(*) FROM TABLE(TUMBLE(TABLE " + table
+                    + ", DESCRIPTOR(t), INTERVAL '1' MINUTE)) GROUP BY y, window_start, window_end").collect();
             assertEquals("+I[[0, -1], 2]", rows.next().toString());
             rows.close();
         }

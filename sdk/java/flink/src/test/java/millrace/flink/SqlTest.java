@@ -135,8 +135,8 @@ class SqlTest extends SqlTestBase {
                 "a INT, t TIMESTAMP_LTZ(3) METADATA FROM 'commit_time', "
                 + "WATERMARK FOR t AS SOURCE_WATERMARK()",
                 "scan.insert-only=*", "scan.idle-watermark-lag=100ms");
-        var rows = flink.executeSql("SELECT SUM(a) FROM TUMBLE(TABLE idle, DESCRIPTOR(t), "
-                + "INTERVAL '1' SECOND) GROUP BY window_start, window_end").collect();
+        var rows = flink.executeSql("SELECT SUM(a) FROM TABLE(TUMBLE(TABLE idle, DESCRIPTOR(t), "
+                + "INTERVAL '1' SECOND)) GROUP BY window_start, window_end").collect();
         assertEquals("+I[3]", rows.next().toString());
         rows.close();
     }
