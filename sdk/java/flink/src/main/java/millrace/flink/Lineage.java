@@ -21,6 +21,8 @@ import org.apache.flink.table.types.logical.RowType.RowField;
  */
 record Lineage(String rows, List<RowField> fields, List<String> columns) {
     private static final Pattern LITERAL = Pattern.compile("'[^']*'");
+    // Flink's quotes need not pair, so other quoted text may have columns.
+    private static final String PLAIN_LITERAL = "(?<=[ (])'[^'(),]*'";
 
     static Lineage of(String rows, List<RowField> fields, IntFunction<String> column) {
         return new Lineage(rows, fields, IntStream.range(0, fields.size()).mapToObj(column).toList());
@@ -49,11 +51,12 @@ record Lineage(String rows, List<RowField> fields, List<String> columns) {
         return new Lineage(digest(rows, resolve(condition)), fields, columns);
     }
 
-    /** Replaces the columns' names by their digests. Flink's quotes need not pair, so it skips no literal. */
+    /** Replaces the columns' names by their digests. */
     private String resolve(String text) {
         var names = names();
-        var found = Pattern.compile("(?U)(?<![\\w$])(" + anyName(fields) + ")(?![\\w$])").matcher(text);
-        return names.isEmpty() ? text : found.replaceAll(name -> columns.get(names.indexOf(name.group())))
+        var tokens = Pattern.compile("(?U)(?<![\\w$])(" + anyName(fields) + ")(?![\\w$])|" + PLAIN_LITERAL);
+        return tokens.matcher(text)
+                .replaceAll(of -> names.contains(of.group()) ? columns.get(names.indexOf(of.group())) : "$0")
                 + LITERAL.matcher(text).results().map(MatchResult::group).collect(joining());
     }
 

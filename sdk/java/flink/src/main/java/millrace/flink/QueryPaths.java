@@ -103,11 +103,16 @@ final class QueryPaths {
         String text = describe(step).replaceAll(" AS (" + Lineage.anyName(fields(step)) + ")(?=[,\\]])", "");
         // Other operators store or pass on columns that they do not name.
         var columns = text.matches("(?s)\\w*Aggregate.*") ? List.of() : input.columns();
-        var constants = step.getTransitivePredecessors().stream().map(QueryPaths::describe)
-                .filter(of -> of.startsWith("Values")).toList();
         String id = OperatorIds.isKeyed(step) ? step.getUid() : "";
-        String rows = digest(input.filter(text).rows(), columns, constants, id);
+        String rows = digest(input.filter(text).rows(), columns, otherInputs(step), id);
         return Lineage.of(rows, fields(step), index -> digest(rows, index));
+    }
+
+    /** The constants and expressions of a join's input that has no Millrace scan. */
+    private static List<String> otherInputs(Transformation<?> step) {
+        return step.getInputs().stream().filter(input -> Scan.before(input).isEmpty())
+                .flatMap(input -> input.getTransitivePredecessors().stream()).map(QueryPaths::describe)
+                .filter(text -> text.startsWith("Values") || text.startsWith(CALC)).sorted().toList();
     }
 
     private static String describe(Transformation<?> step) {

@@ -286,7 +286,8 @@ class CatalogTest extends SqlTestBase {
                 declare.formatted("plain", "BYTES", ", 'format' = 'json', 'scan.insert-only' = '*'"));
         for (String table : List.of("typed", "plain")) {
             var rows = flink.executeSql("SELECT y, COUNT(*) FROM TABLE(TUMBLE(TABLE " + table
-                    + ", DESCRIPTOR(t), INTERVAL '1' MINUTE)) GROUP BY y, window_start, window_end").collect();
+                    + ", DESCRIPTOR(t), INTERVAL '1' MINUTE)) GROUP BY y, window_start, window_end")
+                    .collect();
             assertEquals("+I[[0, -1], 2]", rows.next().toString());
             rows.close();
         }

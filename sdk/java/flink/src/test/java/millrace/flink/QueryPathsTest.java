@@ -39,6 +39,7 @@ class QueryPathsTest extends SqlTestBase {
                 {a|b}.n, 0 FROM timed l JOIN a FOR SYSTEM_TIME AS OF p ON l.k = a.k \
                     JOIN b FOR SYSTEM_TIME AS OF p ON l.k = b.k
                 u, n FROM a, UNNEST(ARRAY[k, m]) x (u) WHERE u > {1|2}
+                k, y FROM a JOIN (SELECT 1 x, {2|3} y UNION ALL SELECT 4, 5) v ON n = x
                 k, y FROM a JOIN (VALUES (1, 2), ({3|4}, 5)) v (x, y) ON n = x
                 CAST(MINUTE(TUMBLE_END(p, INTERVAL '1' MINUTE)) AS INT), SUM(n * {2|3}) FROM timed \
                     GROUP BY TUMBLE(p, INTERVAL '1' MINUTE)
@@ -49,7 +50,7 @@ class QueryPathsTest extends SqlTestBase {
     @Test
     void valuesAndNewBranchesMayChange() {
         check(true, """
-                k, {n|m} FROM a
+                k, {n|m} FROM a WHERE s = 'm'
                 k, {n|n + CHAR_LENGTH(s)} FROM a WHERE m > 1
                 k + 1 AS {x|y}, IF(s = '{(|, ]}', n, m) FROM a
                 k, n * 2 FROM a {|UNION ALL SELECT n, k FROM b}
