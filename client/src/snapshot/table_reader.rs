@@ -252,7 +252,8 @@ impl TableReader {
         let Some(table) = &self.table else { return false };
         let known = self.through.max(table.looked_up);
         match pulled {
-            // A pull without the catalog sees only the jump in versions.
+            // A pull that lacks the catalog, or ends just below the fork, sees only the jump in versions.
+            // An outage of many hours also causes one, and costs a load.
             Ok(pulled) => pulled.has_fork() || pulled.through > known.plus(Fork::VERSION_MARGIN),
             // A restored cluster uses the lost records' offsets again.
             Err(error) if error.code() == Code::Corrupt => {
