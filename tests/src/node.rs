@@ -67,7 +67,10 @@ impl Node {
     }
 
     fn spawn(directory: &Path, options: Vec<String>, listen: &str) -> Result<Self, Ended> {
-        let stderr = File::create(stderr_file(directory)).unwrap();
+        // Two nodes on one directory must not overwrite each other's lines.
+        let stderr =
+            File::options().create(true).append(true).open(stderr_file(directory)).unwrap();
+        stderr.set_len(0).unwrap();
         let mut child = Command::new(binary())
             .args(["serve", "-o", "json", "--listen", listen, "--dir"])
             .arg(directory)
