@@ -188,6 +188,7 @@ impl Proxy {
             && transaction.definitions.is_empty()
             && self.catalog.unknown(&transaction).is_none()
             && crate::schemas::check(self.catalog.get(), &transaction).is_ok()
+            && !crate::typed_keys::has_unknown_table(self.catalog.get(), &transaction.request)
         {
             self.pass_gate(cx, transaction);
             return CatalogCheck::Open;
@@ -203,6 +204,7 @@ impl Proxy {
     fn pass_gate(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
         transaction.checked_at = self.catalog.through();
         let catalog = self.catalog.get();
+        crate::typed_keys::convert(cx.knobs, catalog, &mut transaction.request);
         let mut positions = transaction.changes.iter().filter_map(Change::position);
         let checked = positions.try_for_each(|position| catalog.check_position(position));
         if let Err(refusal) =

@@ -84,6 +84,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod timing;
+mod typed_keys;
 mod version;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -161,9 +161,7 @@ impl Gateway {
             v1::ReadRange { key: Some(key), begin: None, end: None, table_id: 1.., .. } => {
                 ReadRange::Key(key)
             }
-            v1::ReadRange { key: None, begin: Some(begin), end, table_id: 1.., .. }
-                if end.as_ref().is_none_or(|end| begin <= end) =>
-            {
+            v1::ReadRange { key: None, begin: Some(begin), end, table_id: 1.., .. } => {
                 ReadRange::Between(begin, end)
             }
             _ => return Err(malformed("ranges must be as Read has returned them")),
@@ -177,7 +175,19 @@ impl Gateway {
         }
         let keys = match keys {
             ReadRange::Key(key) => ReadRange::Key(table.stream().stored_key(key)?),
-            between => between,
+            ReadRange::Between(begin, end) => {
+                // Read returns stored bounds, but a caller may write its own as JSON.
+                let stored = |bound: millrace_client::Bytes| match bound.starts_with(b"[") {
+                    true => table.stream().stored_bound(bound),
+                    false => Ok(bound),
+                };
+                let begin = stored(begin)?;
+                let end = end.map(stored).transpose()?;
+                if end.as_ref().is_some_and(|end| *end < begin) {
+                    return Err(malformed("a range begins after its end"));
+                }
+                ReadRange::Between(begin, end)
+            }
         };
         tx.declare_read(&table, keys, range.row_count as usize)
     }

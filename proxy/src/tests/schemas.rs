@@ -4,6 +4,7 @@ use common::Code;
 use common::catalog::{Catalog, Kind};
 use common::internal::{NewStream, PropertyChange};
 use common::schema::{Schema, source_key};
+use common::table::conflict_key;
 
 use super::cases::{code, is_committed};
 use super::deletion::{after_catching_up, fresh};
@@ -38,6 +39,20 @@ fn only_the_exact_key_of_its_source_writes_a_captured_stream() {
         let request = CommitRequest { writes: Ranges::from_ranges([range]), ..row(number, "{}") };
         assert_eq!(code(&world.settle(client(1), 1, &request)), expected);
     }
+}
+
+#[test]
+fn a_json_key_of_an_unknown_table_waits_for_the_catalog() {
+    let (mut world, catalog) = with_typed_stream(None);
+    assert!(is_committed(&world.settle(client(1), 1, &row(1, "{}"))));
+    world.cut.push((None, Some(proxy(1)), "Pulled"));
+    let table = TYPED.plus(1);
+    let creation = catalog.creation_of_kind("new", table, Kind::Table);
+    let creation = fresh(&mut world, 2, StreamId::CATALOG, creation);
+    assert!(is_committed(&world.settle(client(0), 0, &creation)));
+    let writes = Ranges::from_ranges([KeyRange::point(&conflict_key(table, b"[1]"))]);
+    let request = CommitRequest { writes, ..row(2, "{}") };
+    assert!(is_committed(&after_catching_up(&mut world, &request)));
 }
 
 fn with_typed_stream(source: Option<&str>) -> (World, Catalog) {
