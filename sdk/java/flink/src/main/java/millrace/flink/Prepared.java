@@ -1,5 +1,7 @@
 package millrace.flink;
 
+import static org.apache.flink.util.Preconditions.checkState;
+
 import java.io.IOException;
 import java.util.ArrayList;
 import java.util.List;
@@ -31,6 +33,7 @@ record Prepared(List<Chunk> chunks, long floor) {
 
         @Override
         public Prepared deserialize(int format, byte[] bytes) throws IOException {
+            checkState(format == getVersion(), "the sink's committable has the unknown format %s", format);
             var in = new DataInputDeserializer(bytes);
             var prepared = new Prepared(new ArrayList<>(), in.readLong());
             while (in.available() > 0) {

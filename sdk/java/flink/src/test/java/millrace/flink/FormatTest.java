@@ -12,13 +12,22 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.UUID;
+import java.util.stream.LongStream;
 import java.util.stream.Stream;
 import millrace.flink.LogRecord.Op;
+import millrace.v1.DescribeStreamResponse;
 import millrace.v1.PullRequest;
+import org.apache.flink.api.common.functions.DefaultOpenContext;
+import org.apache.flink.api.common.functions.RichFunction;
 import org.apache.flink.api.common.functions.RuntimeContext;
 import org.apache.flink.api.common.functions.util.ListCollector;
 import org.apache.flink.api.common.state.StateDescriptor;
+import org.apache.flink.api.java.tuple.Tuple2;
+import org.apache.flink.table.data.RowData;
+import org.apache.flink.table.types.logical.IntType;
+import org.apache.flink.table.types.logical.RowType;
 import org.junit.jupiter.api.Test;
 
 /** The bytes in users' savepoints. Never change them here: add a format, and keep reading the old one. */
@@ -51,6 +60,19 @@ class FormatTest extends ConnectorTestBase {
         assertEquals(new ScanState(7, Map.of()), serializer.deserialize(4, serializer.serialize(state)));
         assertEquals(new ScanState(7, Map.of()), serializer.deserialize(5, serializer.serialize(state)));
         assertEquals(state, serializer.deserialize(6, serializer.serialize(state)));
+        assertFails("unknown format 7", () -> serializer.deserialize(7, serializer.serialize(state)));
+    }
+
+    @Test
+    void committableFormat1IsFrozen() throws IOException {
+        String frozen = "0000000000000009" + "000162" + "00000000" + "0000000000000007" + "00000001000174";
+        var prepared = new Prepared(List.of(new Chunk("b", new byte[0], 7, List.of("t"))), 9);
+        var serializer = new Prepared.Serializer();
+        assertEquals(1, serializer.getVersion());
+        assertEquals(frozen, HEX.formatHex(serializer.serialize(prepared)));
+        var read = serializer.deserialize(1, HEX.parseHex(frozen));
+        assertEquals(frozen, HEX.formatHex(serializer.serialize(read)));
+        assertFails("unknown format 2", () -> serializer.deserialize(2, HEX.parseHex(frozen)));
     }
 
     @Test
@@ -104,6 +126,40 @@ class FormatTest extends ConnectorTestBase {
         assertFails("unknown format 2", () -> fold(state, record(Op.DELETE, "a", "", "", null)));
     }
 
+    @Test
+    void withheldRowsAreFrozen() throws Exception {
+        var state = new HashMap<String, Object>();
+        var decoder = new RowDecoder(RowType.of(new IntType()));
+        var changelog = new TypedChangelog(new FoldRows(List.of(), false), decoder, 2);
+        open(changelog, state);
+        var out = new ArrayList<RowData>();
+        changelog.flatMap(Tuple2.of(0L, record(Op.PUT, "a", "[]", "", null)), new ListCollector<>(out));
+        assertEquals(Map.of("header", "0100", "rows/ka", "0102010161025b5d03",
+                "withheld/1", "record 1 of s: its row is not a JSON object"), state);
+        changelog.flatMap(Tuple2.of(0L, record(Op.DELETE, "a", "", "", null)), new ListCollector<>(out));
+        assertEquals(Set.of("header", "last-deleted"), state.keySet());
+        assertEquals(List.of(), out);
+    }
+
+    @Test
+    void bucketNumbersAreFrozen() {
+        assertEquals(List.of(3142L), buckets(true, record(Op.PUT, "[1]", "", "", null)));
+        assertEquals(List.of(3170L), buckets(true, record(Op.DELETE, "['Zürich']", "", "", null)));
+        assertEquals(LongStream.range(3072, 4096).boxed().toList(),
+                buckets(true, record(Op.APPEND, "", "{}", "T", null)));
+        assertEquals(List.of(3072L), buckets(false, record(Op.PUT, "[1]", "", "", null)));
+    }
+
+    private static List<Long> buckets(boolean isTyped, LogRecord record) {
+        var table = DescribeStreamResponse.newBuilder();
+        table.getStreamBuilder().setId(3).setIsTable(true);
+        table.getSchemaBuilder().setIsTyped(isTyped);
+        var out = new ArrayList<Tuple2<Long, LogRecord>>();
+        new AssignBuckets(new TablePlan(0, Map.of("s", table.build()), List.of()))
+                .flatMap(record, new ListCollector<>(out));
+        return out.stream().map(bucketed -> bucketed.f0).toList();
+    }
+
     private static LogRecord record(Op op, String key, String value, String action, Long eventTimeUs) {
         var headers = Map.of("action", bytes(action));
         return new LogRecord("s", 1, 2, op, bytes(key), bytes(value), headers, 3, eventTimeUs);
@@ -111,10 +167,14 @@ class FormatTest extends ConnectorTestBase {
 
     private static void fold(Map<String, Object> state, LogRecord record) throws Exception {
         var fold = new FoldRows(List.of(), false);
-        fold.setRuntimeContext(proxy(RuntimeContext.class, (self, method, arguments) -> proxy(
-                method.getReturnType(), stateIn(state, ((StateDescriptor<?, ?>) arguments[0]).getName()))));
-        fold.open(null);
+        open(fold, state);
         fold.flatMap(record, new ListCollector<>(new ArrayList<>()));
+    }
+
+    private static void open(RichFunction function, Map<String, Object> state) throws Exception {
+        function.setRuntimeContext(proxy(RuntimeContext.class, (self, method, arguments) -> proxy(
+                method.getReturnType(), stateIn(state, ((StateDescriptor<?, ?>) arguments[0]).getName()))));
+        function.open(DefaultOpenContext.INSTANCE);
     }
 
     /** A value state under NAME, or a map state under NAME/KEY, with bytes in hexadecimal. */
@@ -126,6 +186,7 @@ class FormatTest extends ConnectorTestBase {
             return switch (method.getName()) {
                 case "value", "get" -> all.get(key) instanceof String hex ? HEX.parseHex(hex) : all.get(key);
                 case "update", "put" -> all.put(key, last instanceof byte[] raw ? HEX.formatHex(raw) : last);
+                case "contains" -> all.containsKey(key);
                 case "remove" -> all.remove(key);
                 default -> throw new UnsupportedOperationException(method.getName());
             };

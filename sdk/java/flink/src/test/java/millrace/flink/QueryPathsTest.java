@@ -1,14 +1,20 @@
 package millrace.flink;
 
+import static java.util.stream.Collectors.joining;
 import static org.junit.jupiter.api.Assertions.assertAll;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.TreeMap;
+import java.util.stream.Stream;
+import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvFileSource;
 
 /** Which changes of a query a restore allows. Each line is a query with {old|new} parts. */
 class QueryPathsTest extends SqlTestBase {
@@ -62,6 +68,20 @@ class QueryPathsTest extends SqlTestBase {
                 """);
     }
 
+    /** Savepoints hold these. A new digest needs a new format of {@link ScanState}. */
+    @ParameterizedTest
+    @CsvFileSource(resources = "/queries-6.csv", delimiter = ';')
+    void digestsAndOperatorIdsAreFrozen(String query, String digests, String ids) {
+        var steps = plan(query).stream().flatMap(step -> step.getTransitivePredecessors().stream()).toList();
+        var scans = steps.stream().flatMap(step -> Scan.before(step).stream());
+        assertEquals(digests, sorted(scans.map(scan -> scan.table() + " " + scan.query())));
+        assertEquals(ids, sorted(steps.stream().map(Transformation::getUid).filter(Objects::nonNull)));
+    }
+
+    private static String sorted(Stream<String> items) {
+        return items.distinct().sorted().collect(joining(", "));
+    }
+
     private static void check(boolean isAllowed, String queries) {
         assertAll(queries.lines().map(query -> () -> {
             var before = describe(query.replaceAll(CHANGE, "$1"));
@@ -71,6 +91,14 @@ class QueryPathsTest extends SqlTestBase {
     }
 
     private static Map<String, String> describe(String query) {
+        var tables = new TreeMap<String, String>();
+        for (var step : plan(query)) {
+            Scan.before(step).forEach(scan -> tables.put(scan.table(), scan.dependents().toString()));
+        }
+        return tables;
+    }
+
+    private static List<Transformation<?>> plan(String query) {
         var job = new StreamExecutionEnvironment(job("table.exec.sink.upsert-materialize=NONE"));
         var flink = withCatalog(StreamTableEnvironment.create(job));
         String create = "CREATE TABLE IF NOT EXISTS %s (k INT PRIMARY KEY NOT ENFORCED, n INT%s)";
@@ -79,11 +107,8 @@ class QueryPathsTest extends SqlTestBase {
         }
         flink.executeSql(create.formatted("target", ""));
         flink.executeSql("CREATE TEMPORARY VIEW timed AS SELECT *, PROCTIME() AS p FROM a");
-        flink.createStatementSet().addInsertSql("INSERT INTO target SELECT " + query).attachAsDataStream();
-        var tables = new TreeMap<String, String>();
-        for (var step : job.getTransformations()) {
-            Scan.before(step).forEach(scan -> tables.put(scan.table(), scan.dependents().toString()));
-        }
-        return tables;
+        String insert = "INSERT INTO target /*+ OPTIONS('sink.name' = 'target') */ SELECT " + query;
+        flink.createStatementSet().addInsertSql(insert).attachAsDataStream();
+        return job.getTransformations();
     }
 }
