@@ -48,6 +48,7 @@ record ParallelSink(Configuration options, MutationEncoder encoder, Schema schem
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
                 OperatorIds.assign(encoder, rows.getTransformation());
+                Retractions.enable(rows.getTransformation());
                 var sink =
                         rows.sinkTo(ParallelSink.this).name("Millrace " + name).uid("millrace-writer-" + name)
                         .setParallelism(getParallelism().orElse(rows.getParallelism()));

@@ -115,7 +115,7 @@ final class QueryPaths {
                 .filter(text -> text.startsWith("Values") || text.startsWith(CALC)).sorted().toList();
     }
 
-    private static String describe(Transformation<?> step) {
+    static String describe(Transformation<?> step) {
         return COUNTERS.matcher(Objects.requireNonNullElse(step.getDescription(), "")).replaceAll("");
     }
 

@@ -1,6 +1,5 @@
 package millrace.flink;
 
-import static com.google.protobuf.ByteString.copyFromUtf8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -9,8 +8,6 @@ import java.util.HashMap;
 import java.util.List;
 import millrace.v1.PullRequest;
 import millrace.v1.PullResponse;
-import millrace.v1.TransactRequest;
-import millrace.v1.Write;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.table.api.PlanReference;
@@ -314,12 +311,6 @@ class CatalogTest extends SqlTestBase {
         }
     }
 
-    private static JobClient start(TableEnvironment flink, String... inserts) {
-        var all = flink.createStatementSet();
-        List.of(inserts).forEach(insert -> all.addInsertSql("INSERT INTO " + insert));
-        return all.execute().getJobClient().orElseThrow();
-    }
-
     /** Returns the setting that restores it. */
     private static String stop(JobClient job, Path path) throws Exception {
         return "execution.state-recovery.path="
@@ -329,21 +320,5 @@ class CatalogTest extends SqlTestBase {
     private static JobClient sums(TableEnvironment flink) {
         String sum = "%s_sum /*+ OPTIONS('sink.group' = 'sums') */ SELECT 0, SUM(n) FROM %<s";
         return start(flink, sum.formatted("debits"), sum.formatted("credits"));
-    }
-
-    private static TransactRequest.Builder put(String table, int key, int number) {
-        var row = Write.newBuilder().setTable(table).setKey(copyFromUtf8("[" + key + "]"))
-                .setValue(copyFromUtf8("{\"k\":%d,\"n\":%d}".formatted(key, number)));
-        return TransactRequest.newBuilder().addWrites(row);
-    }
-
-    private static void create(TableEnvironment flink, String... names) {
-        for (String name : names) {
-            flink.executeSql("CREATE TABLE " + name + " (k INT PRIMARY KEY NOT ENFORCED, n INT)");
-        }
-    }
-
-    private static TableEnvironment catalog(String... settings) {
-        return withCatalog(flink(settings));
     }
 }

@@ -1,7 +1,18 @@
 package millrace.flink;
 
+import static com.google.protobuf.ByteString.copyFromUtf8;
+import static java.util.stream.Collectors.joining;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import com.google.protobuf.ByteString;
 import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import millrace.v1.PullRequest;
+import millrace.v1.TransactRequest;
+import millrace.v1.Write;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.table.api.TableDescriptor;
@@ -9,8 +20,11 @@ import org.apache.flink.table.api.TableEnvironment;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 
-/** A Flink cluster for each test class. */
+/** A Flink cluster for each test class, and short ways to use tables with the columns k and n. */
 abstract class SqlTestBase extends ConnectorTestBase {
+    // Only detects hangs.
+    private static final int POLLS_MAX = 1200;
+
     private static MiniCluster cluster;
 
     @BeforeAll
@@ -57,5 +71,68 @@ abstract class SqlTestBase extends ConnectorTestBase {
         var rows = new ArrayList<String>();
         flink.executeSql("SELECT * FROM " + from).collect().forEachRemaining(row -> rows.add(row.toString()));
         return String.join(" ", rows);
+    }
+
+    static JobClient start(TableEnvironment flink, String... inserts) {
+        var all = flink.createStatementSet();
+        List.of(inserts).forEach(insert -> all.addInsertSql("INSERT INTO " + insert));
+        return all.execute().getJobClient().orElseThrow();
+    }
+
+    static TransactRequest.Builder put(String table, int key, int number) {
+        var row = Write.newBuilder().setTable(table).setKey(copyFromUtf8("[" + key + "]"))
+                .setValue(copyFromUtf8("{\"k\":%d,\"n\":%d}".formatted(key, number)));
+        return TransactRequest.newBuilder().addWrites(row);
+    }
+
+    static void create(TableEnvironment flink, String... names) {
+        for (String name : names) {
+            flink.executeSql("CREATE TABLE " + name + " (k INT PRIMARY KEY NOT ENFORCED, n INT)");
+        }
+    }
+
+    static TableEnvironment catalog(String... settings) {
+        return withCatalog(flink(settings));
+    }
+
+    static TransactRequest.Builder delete(String table, int key) {
+        var request = put(table, key, 0);
+        request.getWritesBuilder(0).clearValue().setDelete(true);
+        return request;
+    }
+
+    /** With the columns of {@link #create}. */
+    static void declareWithFormat(TableEnvironment flink, String name) {
+        flink.executeSql("""
+                CREATE TABLE %s (k INT PRIMARY KEY NOT ENFORCED, n INT) WITH ('connector' = 'millrace',
+                    'format' = 'json', 'key.format' = 'json', 'streams' = '%<s', 'sink.name' = '%<s',
+                    'addresses' = '%s')""".formatted(name, node.address()));
+    }
+
+    static void awaitRows(String table, String expected, JobClient job) throws Exception {
+        for (int left = POLLS_MAX; !rows(table).equals(expected); left--) {
+            if (job.getJobStatus().get().isTerminalState()) {
+                throw new AssertionError(job.getJobExecutionResult().get());
+            }
+            if (left == 0) {
+                job.cancel().get();
+                assertEquals(expected, rows(table), table);
+            }
+            Thread.sleep(50);
+        }
+    }
+
+    /** The current rows, each as K=N. */
+    static String rows(String table) {
+        var rows = new HashMap<ByteString, String>();
+        try (var pull = client.pull(PullRequest.newBuilder().addStreams(table).build())) {
+            for (var version = pull.next(); version != null; version = pull.next()) {
+                version.getRecordsList()
+                        .forEach(row -> rows.put(row.getKey(), row.getValue().toStringUtf8()));
+            }
+        }
+        return rows.values().stream().filter(row -> !row.isEmpty())
+                .map(row -> row.replaceAll("\\{\"k\":(.*),\"n\":(.*)}", "$1=$2")).sorted()
+                .collect(joining(" "));
     }
 }

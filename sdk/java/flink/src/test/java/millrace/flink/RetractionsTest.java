@@ -1,0 +1,128 @@
+package millrace.flink;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.util.List;
+import org.apache.flink.core.execution.JobClient;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** A row that leaves a query's result leaves its target. */
+class RetractionsTest extends SqlTestBase {
+    private static final String OVER_LIMIT = " d JOIN limits l ON d.k = l.k WHERE d.n > l.n";
+    private static final String SUMS = "(SELECT k, SUM(n) n FROM debts GROUP BY k)";
+    private static final String TIMED = "(SELECT *, PROCTIME() p FROM debts)";
+
+    @BeforeEach
+    void createTables() {
+        var flink = catalog();
+        for (String name : List.of("debts", "limits", "target")) {
+            flink.executeSql("DROP TABLE IF EXISTS " + name);
+            create(flink, name);
+        }
+        write("debts", 150, 0);
+        write("limits", 100, 100);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {
+        "debts d WHERE n > 100",
+        "debts" + OVER_LIMIT,
+        "limits l JOIN debts d ON d.k = l.k AND d.n > l.n",
+        "debts d WHERE EXISTS (SELECT * FROM limits l WHERE d.k = l.k AND d.n > l.n)",
+        "debts d WHERE NOT EXISTS (SELECT * FROM limits l WHERE d.k = l.k AND d.n <= l.n)",
+        "(SELECT a.k, a.n FROM debts a JOIN limits b ON a.k = b.k)" + OVER_LIMIT,
+        "(SELECT k, SUM(n) n FROM debts GROUP BY k HAVING SUM(n) > 100) d",
+        SUMS + OVER_LIMIT,
+        "(SELECT * FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY PROCTIME() DESC) r "
+            + "FROM debts /*+ OPTIONS('scan.insert-only' = '*') */) WHERE r = 1)" + OVER_LIMIT,
+        TIMED + " d JOIN limits FOR SYSTEM_TIME AS OF p l ON d.k = l.k AND d.n > l.n",
+        "(SELECT *, n / 100 h FROM " + TIMED + ") d JOIN limits FOR SYSTEM_TIME AS OF p l ON d.h = l.k",
+    })
+    void anUpdateTakesARowOutOfTheResult(String from) throws Exception {
+        payAndBorrow("target", start(catalog(), "target SELECT d.k, d.n FROM " + from));
+    }
+
+    @Test
+    void miniBatchesRetractToo() throws Exception {
+        var flink = catalog("table.exec.mini-batch.enabled=true", "table.exec.mini-batch.size=100",
+                "table.exec.mini-batch.allow-latency=50ms");
+        payAndBorrow("target", start(flink, "target SELECT d.k, d.n FROM " + SUMS + OVER_LIMIT));
+    }
+
+    @Test
+    void aNormalizedChangelogInACompiledPlanRetractsToo() throws Exception {
+        var plan = catalog("table.exec.source.cdc-events-duplicate=true")
+                .compilePlanSql("INSERT INTO target SELECT d.k, d.n FROM debts" + OVER_LIMIT);
+        payAndBorrow("target", plan.execute().getJobClient().orElseThrow());
+    }
+
+    @Test
+    void tablesWithAFormatRetractToo() throws Exception {
+        client.createTable("plain");
+        var flink = flink();
+        List.of("debts", "limits", "plain").forEach(name -> declareWithFormat(flink, name));
+        payAndBorrow("plain", start(flink, "plain SELECT d.k, d.n FROM debts" + OVER_LIMIT));
+    }
+
+    @Test
+    void anOuterJoinPadsARowThatLosesItsMatch() throws Exception {
+        var job = start(catalog(),
+                "target SELECT d.k, l.n FROM debts d LEFT JOIN limits l ON d.k = l.k AND d.n > l.n");
+        awaitRows("target", "1=100 2=null", job);
+        write("limits", 200, -1);
+        awaitRows("target", "1=null 2=-1", job);
+        write("limits", 200, -2);
+        awaitRows("target", "1=null 2=-2", job);
+        client.transact(delete("limits", 2).build());
+        awaitRows("target", "1=null 2=null", job);
+        job.cancel().get();
+    }
+
+    @Test
+    void aTemporalJoinRetractsItsLeftRows() throws Exception {
+        var flink = catalog();
+        for (String name : List.of("debts", "limits")) {
+            flink.executeSql("""
+                    CREATE TEMPORARY TABLE timed_%s (
+                        t TIMESTAMP_LTZ(3) METADATA FROM 'change_time', WATERMARK FOR t AS SOURCE_WATERMARK())
+                    WITH ('scan.idle-watermark-lag' = '100 ms') LIKE %<s""".formatted(name));
+        }
+        // A debt joins only with a limit from before it.
+        write("debts", 150, 0);
+        payAndBorrow("target", start(flink, "target SELECT d.k, d.n FROM timed_debts d "
+                + "JOIN timed_limits FOR SYSTEM_TIME AS OF d.t l ON d.k = l.k AND d.n > l.n"));
+    }
+
+    @Test
+    void aTemporalJoinKeepsTheVersionsOfASharedScan() throws Exception {
+        write("debts", 150, 160);
+        client.transact(put("debts", 1, 170).build());
+        var flink = catalog();
+        flink.executeSql("""
+                CREATE TEMPORARY TABLE timed (t AS TO_TIMESTAMP_LTZ(n, 3),
+                    WATERMARK FOR t AS t - INTERVAL '1' DAY) WITH ('scan.bounded' = 'true') LIKE debts""");
+        create(flink, "below");
+        start(flink,
+                "target SELECT a.k, b.n FROM timed a JOIN timed FOR SYSTEM_TIME AS OF a.t b ON a.k - 1 = b.k",
+                "below SELECT a.k, a.n FROM timed a JOIN timed b ON a.k = b.k AND a.n + b.n <= 320")
+                .getJobExecutionResult().get();
+        assertEquals("2=160", rows("below"));
+        assertEquals("2=150", rows("target"));
+    }
+
+    private static void payAndBorrow(String target, JobClient job) throws Exception {
+        awaitRows(target, "1=150", job);
+        write("debts", 0, 120);
+        awaitRows(target, "2=120", job);
+        write("debts", 0, 130);
+        awaitRows(target, "2=130", job);
+        job.cancel().get();
+    }
+
+    private static void write(String table, int first, int second) {
+        client.transact(put(table, 1, first).mergeFrom(put(table, 2, second).build()).build());
+    }
+}
