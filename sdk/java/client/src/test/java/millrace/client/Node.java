@@ -56,7 +56,7 @@ public final class Node implements AutoCloseable {
         return Objects.requireNonNull(System.getenv("MILLRACE_BINARY"), "set MILLRACE_BINARY");
     }
 
-    static void run(ProcessBuilder command, String input) throws Exception {
+    public static void run(ProcessBuilder command, String input) throws Exception {
         var process = command.redirectErrorStream(true).start();
         try (var writer = process.outputWriter()) {
             writer.write(input);
