@@ -1,5 +1,7 @@
 //! `millrace txn`: a small script of reads and writes, for trying conflicts by hand.
 
+mod read;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -7,11 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use client::async_client::Client;
 use client::{Transaction, conflict_key};
-use common::catalog::Kind;
+use common::catalog::{Catalog, Kind};
 use common::internal::Selector;
 use common::{Code, IdempotencyId, Refusal, StreamId, Version};
 use serde_json::json;
 
+use self::read::Read;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::Exit;
 use super::lines::{Lines, check_size, excerpt, malformed};
@@ -34,7 +37,7 @@ const STATEMENT_WORDS_MAX: usize = 4;
     delete STREAM KEY             adds a tombstone\n  \
     id 32-HEX-DIGITS              sets the idempotency id\n  \
     commit                        commits and prints the outcome; implied at the end\n\n\
-    `read` also covers the rows with those keys in all tables.\n\
+    `read` also covers the rows with those keys in all tables. A typed table's keys are JSON, as in [12].\n\
     A line that starts with # is a comment. In keys and values, \\xNN is a byte and \\_ a space.\n\
     A conflict does not stop the script; the exit code is that of the last commit.\n\n\
     Example:\n  printf 'read a\\nwrite a\\nput orders a 1\\ncommit\\n' | millrace txn --dir ./data")]
@@ -123,20 +126,14 @@ fn with_code(error: anyhow::Error) -> anyhow::Error {
 struct Draft {
     transaction: Transaction,
     read_version: Option<Version>,
-    /// In the order of the script.
-    reads: Vec<Read>,
+    /// In the order of the script, with the table of a `read-row`.
+    reads: Vec<(Option<StreamId>, Read)>,
     repeat: Option<client::Repeat>,
     /// The keys of puts and deletes.
     written: Vec<(StreamId, Vec<u8>)>,
     /// The total size of the keys and values.
     bytes: usize,
     last_line: Option<u64>,
-}
-
-enum Read {
-    Key(Vec<u8>),
-    Range(Vec<u8>, Vec<u8>),
-    Row,
 }
 
 impl Draft {
@@ -157,23 +154,13 @@ impl Draft {
                 let number = version.trim_start_matches('v').parse();
                 self.read_version = Some(Version(number.context("expected a version or `now`")?));
             }
-            ["read", key] => {
-                let key = bytes(key)?;
-                self.transaction.read_point(&key);
-                self.reads.push(Read::Key(key));
-            }
+            ["read", key] => self.reads.push((None, Read::Key(bytes(key)?))),
             ["read", begin, end] => {
-                let (begin, end) = (bytes(begin)?, bytes(end)?);
-                self.transaction.read(&begin, &end);
-                self.reads.push(Read::Range(begin, end));
+                self.reads.push((None, Read::Range(bytes(begin)?, bytes(end)?)))
             }
             ["read-row", name, key] => {
-                let table = client.handle().find_of_kind(name.to_owned(), Kind::Table).await?;
-                let missing =
-                    || Refusal::new(Code::UnknownStream, format!("no table is named {name:?}"));
-                self.transaction
-                    .read_point(&conflict_key(table.ok_or_else(missing)?, &bytes(key)?));
-                self.reads.push(Read::Row);
+                let (table, key) = find_row(client, name, bytes(key)?).await?;
+                self.reads.push((Some(table), Read::Key(key)));
             }
             ["write", key] => {
                 self.transaction.write_point(&bytes(key)?);
@@ -215,30 +202,49 @@ impl Draft {
     }
 
     /// A table's rows conflict under keys of their own. Returns the statement of each declared read.
-    async fn read_rows(&mut self, client: &Client) -> Result<Vec<u32>> {
-        let mut statements = Vec::from_iter((0..).take(self.reads.len()));
-        if self.reads.iter().all(|read| matches!(read, Read::Row)) {
-            return Ok(statements);
+    async fn declare_reads(&mut self, client: &Client) -> Result<Vec<u32>> {
+        let mut catalog = Catalog::default();
+        let mut tables = Vec::new();
+        if self.reads.iter().any(|(table, _)| table.is_none()) {
+            catalog = client.handle().look_up(vec![Selector::Tables]).await?;
+            tables =
+                tables_to_read(client, &catalog, |table| self.updates(&catalog, table)).await?;
         }
-        let is_read = |key: &Vec<u8>| self.reads.iter().any(|read| read.covers(key));
-        let updates =
-            |table| self.written.iter().any(|(stream, key)| *stream == table && is_read(key));
-        for table in tables_to_read(client, updates).await? {
-            for (statement, read) in (0..).zip(&self.reads) {
-                let row = |key: &[u8]| conflict_key(table, key);
-                match read {
-                    Read::Key(key) => self.transaction.read_point(&row(key)),
-                    Read::Range(begin, end) => self.transaction.read(&row(begin), &row(end)),
-                    Read::Row => continue,
-                };
+        let mut statements = Vec::new();
+        for (statement, (table, read)) in (0..).zip(&self.reads) {
+            let mut declare = |table: Option<StreamId>, read: &Read| {
+                let prefix = table.map(|table| conflict_key(table, b"")).unwrap_or_default();
+                read.declare(&mut self.transaction, &prefix);
                 statements.push(statement);
+            };
+            let mut covers_rows = false;
+            for other in tables.iter().filter(|_| table.is_none()) {
+                if let Some(rows) =
+                    read.in_table(catalog.key_schema(*other).map(|schema| &**schema))
+                {
+                    declare(Some(*other), &rows);
+                    covers_rows = true;
+                }
+            }
+            // The commit refuses a range that is inverted in every table.
+            if !(covers_rows && read.is_inverted()) {
+                declare(*table, read);
             }
         }
         Ok(statements)
     }
 
+    /// Whether the script writes a row of the table that a `read` covers.
+    fn updates(&self, catalog: &Catalog, table: StreamId) -> bool {
+        let schema = catalog.key_schema(table).map(|schema| &**schema);
+        let reads = self.reads.iter().filter(|(table, _)| table.is_none());
+        reads.filter_map(|(_, read)| read.in_table(schema)).any(|rows| {
+            self.written.iter().any(|(stream, key)| *stream == table && rows.covers(key))
+        })
+    }
+
     async fn commit(mut self, client: &Client, output: Output) -> Result<Exit> {
-        let statements = self.read_rows(client).await?;
+        let statements = self.declare_reads(client).await?;
         if !self.reads.is_empty() && self.read_version.is_none() {
             self.read_version = Some(client.read_version().await?);
         }
@@ -285,13 +291,14 @@ impl Draft {
     }
 }
 
-impl Read {
-    fn covers(&self, key: &Vec<u8>) -> bool {
-        match self {
-            Self::Key(read) => read == key,
-            Self::Range(begin, end) => (begin..end).contains(&key),
-            Self::Row => false,
-        }
+/// The table of a name, and a key as that table stores it.
+async fn find_row(client: &Client, name: &str, key: Vec<u8>) -> Result<(StreamId, Vec<u8>)> {
+    let missing = || Refusal::new(Code::UnknownStream, format!("no table is named {name:?}"));
+    let table = client.handle().find_of_kind(name.to_owned(), Kind::Table).await?;
+    let table = table.ok_or_else(missing)?;
+    match client.handle().look_up(vec![Selector::Id(table)]).await?.key_schema(table) {
+        Some(schema) => Ok((table, schema.stored_key(&key)?.into())),
+        None => Ok((table, key)),
     }
 }
 
@@ -299,9 +306,10 @@ impl Read {
 /// read stays, so that the commit is refused rather than unprotected.
 async fn tables_to_read(
     client: &Client,
+    catalog: &Catalog,
     updates: impl Fn(StreamId) -> bool,
 ) -> Result<Vec<StreamId>> {
-    let all = Vec::from_iter(client.handle().look_up(vec![Selector::Tables]).await?.tables());
+    let all = Vec::from_iter(catalog.tables());
     let version = client.read_version().await?;
     let is_denied = async |tables: &[StreamId]| {
         let mut pull = client.pull(tables.to_vec(), version.minus_saturating(1)).await?;
