@@ -67,6 +67,9 @@ fn a_wrong_row_is_a_no() {
     assert_eq!(number(&report, "/ingest/rows_wrong"), 1);
     assert_eq!(report["right"], false);
 
+    let text = millrace(&[&args[..1], &args[3..]].concat()).with_code(1);
+    assert!(text.stderr.contains("failed: ") && !text.stderr.contains("passed"), "{text:?}");
+
     let only_input = millrace(&["quickstart", "--input", &input]).with_code(2);
     assert!(only_input.stderr.contains("--expect"), "{}", only_input.stderr);
     let garbage = directory.path().join("garbage.jsonl");

@@ -23,6 +23,10 @@ use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::{Output, complain};
 
+const PASSED: &str = "passed: each transaction is stored once, every row matches, and the four sums agree\n\
+    next: start your own node with `millrace serve --dir ./data`";
+const FAILED: &str = "failed: the log differs from the capture or from the expected rows";
+
 /// Replays PostgreSQL transactions on a temporary node, kills the node midway, and verifies the result.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  millrace quickstart -o json\n  \
@@ -92,6 +96,7 @@ pub(crate) fn run(args: &QuickstartArgs, output: Output) -> Result<Exit> {
             "right": is_right,
         });
         output.print(&json, || format!("{}\n{}", ingested.text(), executed.text()))?;
+        output.say(if is_right { PASSED } else { FAILED });
         Ok(if is_right { Exit::Done } else { Exit::No })
     })
 }
