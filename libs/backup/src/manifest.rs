@@ -166,6 +166,16 @@ impl Manifest {
         self.streams.get(&stream).map_or("", |stream| &stream.name)
     }
 
+    /// The records that user streams had at this backup's version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retained_records(&self) -> u64 {
+        let streams = self.streams.iter().filter(|(id, _)| !StreamId(**id).is_system());
+        let counts =
+            streams.map(|(_, stream)| stream.next_offset.saturating_sub(stream.first_offset));
+        counts.fold(0, u64::saturating_add)
+    }
+
     pub(crate) fn name(number: u64) -> String {
         format!("{MANIFESTS}/{number:010}.json")
     }

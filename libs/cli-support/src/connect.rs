@@ -9,12 +9,12 @@ use clap::Args;
 use client::async_client::Client;
 pub use client::discovery::is_development;
 use client::discovery::{Location, LocationError};
-use common::StreamId;
 use common::transport::tls::Identity;
 use serde_json::Value;
 use tokio::runtime::{Builder, LocalOptions};
 
 use crate::exit::Failure;
+pub use crate::stream_argument::find_stream;
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
@@ -122,24 +122,6 @@ impl ConnectArgs {
             error => return error.into(),
         };
         failure.into()
-    }
-}
-
-/// The stream of a name, or of an id written `s17`.
-///
-/// # Errors
-/// [`common::Code::UnknownStream`] when there is none.
-pub async fn find_stream(client: &Client, name: &str) -> Result<StreamId> {
-    if let Some(id) = name.strip_prefix('s').and_then(|id| id.parse().ok()) {
-        return Ok(StreamId(id));
-    }
-    match client.find_stream(name).await? {
-        Some(stream) => Ok(stream),
-        None if name == common::catalog::AUDIT => Ok(StreamId::AUDIT),
-        None => {
-            let detail = format!("no stream is named {name:?}");
-            Err(client::Error::new(common::Code::UnknownStream, detail).into())
-        }
     }
 }
 

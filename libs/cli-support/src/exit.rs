@@ -41,6 +41,12 @@ impl Failure {
         Self { exit: Exit::Usage, what: what.into() }
     }
 
+    /// The user has replied no.
+    #[doc(hidden)]
+    pub fn declined(what: impl Into<String>) -> Self {
+        Self { exit: Exit::No, what: what.into() }
+    }
+
     /// The request is wrong.
     pub fn refused(what: impl Into<String>) -> Self {
         Self { exit: Exit::Refused, what: what.into() }
@@ -64,7 +70,7 @@ Example:
 
 Exit codes:
   0   success
-  1   negative result: a conflict, an expired read version, a broken lane, a wrong row
+  1   negative result: a conflict, an expired read version, a broken lane, a wrong row, a declined prompt
   2   invalid command line or configuration
   3   invalid request (unknown stream, key too long, trimmed, ...): fix it
   4   unavailable (no server, recovering, overloaded, disk full, timed out): retry

@@ -11,6 +11,8 @@ pub mod memory;
 pub mod output;
 pub mod process;
 mod secret;
+#[doc(hidden)]
+pub mod stream_argument;
 pub mod units;
 pub use client::discovery::{layout, toml_file};
 pub use secret::Secret;

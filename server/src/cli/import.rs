@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use cli_support::stream_argument::StreamArgument;
 use ingest::import::{
     Encoding, Import, Progress, Quoting, Target, TimeFormat, TimeZone, parse_offset,
 };
 use serde_json::json;
 
-use super::connect::{ConnectArgs, block_on, find_stream};
+use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::output::{Output, progress};
 
@@ -93,11 +94,15 @@ pub(crate) struct ImportArgs {
 pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<Exit> {
     block_on(async {
         let client = args.connect.open().await?;
-        let is_id = args.stream.strip_prefix('s').is_some_and(|id| id.parse::<u64>().is_ok());
-        let target = match client.find_stream(&args.stream).await? {
+        let argument = StreamArgument::parse(&args.stream);
+        let named = match argument.name {
+            Some(name) => client.find_stream(name).await?,
+            None => None,
+        };
+        // A name comes first, so that a repeated import continues in the same stream.
+        let target = match named.or(argument.id) {
             Some(stream) => Target::Stream(stream),
-            None if is_id => Target::Stream(find_stream(&client, &args.stream).await?),
-            None => Target::New(&args.stream),
+            None => Target::New(StreamArgument::shown(&args.stream)),
         };
         let bar = progress("validating", 0);
         let shown = bar.clone();

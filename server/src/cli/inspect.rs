@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand, ValueEnum};
+use cli_support::stream_argument::StreamArgument;
 use cli_support::{escape, units};
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
-use common::{Code, Refusal, SegmentId, StreamId};
+use common::{SegmentId, StreamId};
 use logserver::format::inspect::{self, Seal, SegmentReport};
 use logserver::format::meta::MetaChoice;
 use logserver::format::scan::ScanEnd;
@@ -342,14 +343,18 @@ fn streams(log: &Path, output: Output) -> Result<Exit> {
 
 /// The stream of an id, or of a name that is defined in the log.
 fn find_stream(log: &Path, name: &str) -> Result<StreamId> {
-    if let Ok(id) = name.strip_prefix('s').unwrap_or(name).parse() {
-        return Ok(StreamId(id));
-    }
-    let found = inspect::streams(log)?.into_iter();
-    let mut named = found.filter(|(_, report)| report.name.as_deref() == Some(name));
-    let refusal = || Refusal::new(Code::UnknownStream, format!("no stream is named {name:?}"));
+    let mut argument = StreamArgument::parse(name);
+    argument.id = argument.id.or(name.parse().ok().map(StreamId));
+    let streams = match argument.name.map(|_| inspect::streams(log)).transpose() {
+        Ok(streams) => streams.unwrap_or_default(),
+        // The records before a log's damage can still be printed.
+        Err(error) => return Ok(argument.id.ok_or(error)?),
+    };
     // A reused name means its newest stream.
-    Ok(named.next_back().ok_or_else(refusal)?.0)
+    let named = streams.iter().rfind(|(_, report)| report.name.as_deref() == argument.name);
+    let name_of_id = argument.id.and_then(|id| streams.get(&id)?.name.as_deref());
+    let found = argument.choose(named.map(|(id, _)| *id), name_of_id)?;
+    Ok(found.ok_or_else(|| argument.unknown())?)
 }
 
 fn records(args: &RecordsArgs, output: Output) -> Result<Exit> {

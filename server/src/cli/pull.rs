@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
+use cli_support::stream_argument::StreamArgument;
 use cli_support::{escape, units};
 use client::{Client, Delivered, PullFrom};
 use common::internal::Selector;
@@ -19,11 +20,12 @@ use millrace_client::gateway::{incomplete_topic_warning, incomplete_topics};
 use serde_json::json;
 
 use self::by_offset::Start;
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use super::record_json;
-use super::retention::PullCursor;
+use super::retention::{PullCursor, preview};
+use super::{loss, record_json};
 use crate::host::wall;
 
 /// Prints records by version.
@@ -81,6 +83,8 @@ pub(crate) struct PullArgs {
     /// Also prints watermarks: versions through which the output is complete.
     #[arg(long)]
     marks: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -152,6 +156,7 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 (None, vec![(found.after, streams)])
             }
             (Some(name), _, &[stream]) => {
+                args.confirmation.ask(cursor_loss(&client, args, stream, name)).await?;
                 let (cursor, through) = PullCursor::find(&client, stream, name).await?;
                 (Some(cursor), vec![(through, streams)])
             }
@@ -203,10 +208,9 @@ async fn look_up<'a>(
 ) -> Result<(BTreeMap<StreamId, &'a str>, Version)> {
     let mut names = BTreeMap::new();
     for name in &args.streams {
-        names.entry(find_stream(client, name).await?).or_insert(name.as_str());
+        names.entry(find_stream(client, name).await?).or_insert(StreamArgument::shown(name));
     }
-    // A pull by id needs no proxy.
-    let named = names.iter().filter(|(id, name)| id.to_string() != **name).map(|(_, name)| *name);
+    let named = names.values().copied().filter(|name| StreamArgument::parse(name).name.is_some());
     let topics = incomplete_topics(client.handle(), &named.collect()).await;
     for topic in topics.unwrap_or_default() {
         tracing::warn!("{}", incomplete_topic_warning(&topic));
@@ -214,19 +218,30 @@ async fn look_up<'a>(
     Ok((names, if args.follow { Version::MAX } else { client.read_version().await? }))
 }
 
-/// A stream that is given by its id shows its stored keys, because such a pull needs no catalog.
+/// A stream that is given by its id shows its stored keys.
 async fn typed_tables(
     client: &Client,
     names: &BTreeMap<StreamId, &str>,
 ) -> Result<BTreeSet<StreamId>> {
-    let mut ids =
-        BTreeSet::from_iter(names.keys().copied().filter(|id| id.to_string() != names[id]));
-    if !ids.is_empty() {
-        let catalog =
-            client.handle().look_up(ids.iter().copied().map(Selector::Id).collect()).await?;
-        ids.retain(|id| catalog.key_schema(*id).is_some());
-    }
-    Ok(ids)
+    let catalog =
+        client.handle().look_up(names.keys().copied().map(Selector::Id).collect()).await?;
+    let named = names.keys().copied().filter(|id| catalog.name(*id) == Some(names[id]));
+    Ok(named.filter(|id| catalog.key_schema(*id).is_some()).collect())
+}
+
+/// What the cursor releases by passing the records that exist now.
+async fn cursor_loss(
+    client: &Client,
+    args: &PullArgs,
+    stream: StreamId,
+    name: &str,
+) -> Result<Option<String>> {
+    let retention = client.handle().retention(stream).await?;
+    let Some(cursor) = retention.cursors.get(name) else { return Ok(None) };
+    // With a filter, it may pass any number of records before it reaches the limit.
+    let count = args.limit.filter(|_| args.filter().is_empty()).unwrap_or(u64::MAX);
+    let through = loss::version_of_record(client, stream, cursor.through, count).await?;
+    preview::advance(client, stream, name, through).await
 }
 
 /// A position ahead of the log comes from another history. Waiting for it would skip records.

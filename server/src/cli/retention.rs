@@ -1,5 +1,7 @@
 //! `millrace cursor`, `stream retain` and `stream locate`: what is kept for whom, and where something is.
 
+pub(super) mod preview;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -18,9 +20,12 @@ use millrace_client::{Database, Limits};
 use serde_json::{Value, json};
 
 use super::cluster::reused_offsets::check_offset;
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
+use super::loss::ago;
 use super::output::Output;
+use super::stream::{find_to_describe, name_of};
 use super::text::duration_ms;
 use crate::host::wall;
 
@@ -53,6 +58,8 @@ pub(crate) enum CursorVerb {
         #[arg(long, value_enum, default_value_t = OnExpiry::Hold)]
         on_expiry: OnExpiry,
         #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
         connect: ConnectArgs,
     },
     /// Marks all records through a version as consumed. On `__prefix/PREFIX`, it does so for all streams of
@@ -68,6 +75,8 @@ pub(crate) enum CursorVerb {
         /// Last consumed version.
         through: u64,
         #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
         connect: ConnectArgs,
     },
     /// Drops a cursor and releases the records that it retains. On `__prefix/PREFIX`, it drops all cursors
@@ -78,6 +87,8 @@ pub(crate) enum CursorVerb {
         stream: String,
         /// Cursor name.
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -103,7 +114,8 @@ pub(crate) enum OnExpiry {
 #[command(after_help = "Example:\n  \
         millrace stream retain orders --age 7d --bytes 10GB --dir ./data\n\n\
         Omit both --age and --bytes to remove the policy; then only cursors and trims release data.\n\
-        A policy never deletes records that a cursor still needs.")]
+        A policy never deletes records that a cursor still needs. \
+        `millrace cursor list` shows the policies.")]
 pub(crate) struct RetainArgs {
     /// Stream name, or an id such as `s17`.
     name: String,
@@ -113,6 +125,8 @@ pub(crate) struct RetainArgs {
     /// Trims the oldest records while at least this much remains: bytes, or a size such as 10GB.
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, default_value_t = 0)]
     bytes: u64,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -155,7 +169,16 @@ struct PlaceArgs {
 pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
     block_on(async {
         match verb {
-            CursorVerb::Create { stream, name, from, newest, lease, on_expiry, connect } => {
+            CursorVerb::Create {
+                stream,
+                name,
+                from,
+                newest,
+                lease,
+                on_expiry,
+                confirmation,
+                connect,
+            } => {
                 let client = connect.open().await?;
                 let start = match from {
                     Some(version) => CursorStart::Behind(Version(*version)),
@@ -173,14 +196,16 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
                     lease_ms: *lease,
                     expiry,
                 };
+                confirmation.ask(preview::create(&client, &new)).await?;
                 let cursor = client.create_cursor(new).await?;
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
-            CursorVerb::Advance { stream, name, through, connect } => {
+            CursorVerb::Advance { stream, name, through, confirmation, connect } => {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
-                let cursor = match stream.strip_prefix(PREFIX_STREAMS) {
+                confirmation.ask(preview::advance(&client, id, name, Version(*through))).await?;
+                let cursor = match name_of(&client, stream).await?.strip_prefix(PREFIX_STREAMS) {
                     Some(prefix) => {
                         advance_prefix(&client, (id, prefix), name, Version(*through)).await?
                     }
@@ -189,9 +214,10 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
-            CursorVerb::Drop { stream, name, connect } => {
+            CursorVerb::Drop { stream, name, confirmation, connect } => {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
+                confirmation.ask(preview::drop(&client, id, name)).await?;
                 drop_subscription(&client, id, name).await?;
                 client.drop_cursor(id, name).await?;
                 let json = json!({"stream": stream, "dropped": name});
@@ -333,6 +359,7 @@ pub(crate) async fn retain(args: &RetainArgs, output: Output) -> Result<()> {
     let client = args.connect.open().await?;
     let stream = find_stream(&client, &args.name).await?;
     let policy = Policy { age_ms: args.age, bytes: args.bytes };
+    args.confirmation.ask(preview::set_policy(&client, stream, policy)).await?;
     client.set_policy(stream, policy).await?;
     let json = json!({"name": args.name, "age_ms": policy.age_ms, "bytes": policy.bytes});
     output.print(&json, || match policy.is_none() {
@@ -358,7 +385,7 @@ fn policy_text(policy: Policy) -> String {
 /// Why not.
 pub(crate) async fn locate(args: &LocateArgs, output: Output) -> Result<()> {
     let client = args.connect.open().await?;
-    let stream = find_stream(&client, &args.name).await?;
+    let stream = find_to_describe(&client, &args.name).await?;
     if let Some(offset) = args.place.offset {
         check_offset(&client, stream, Offset(offset)).await?;
     }
@@ -373,9 +400,7 @@ impl PlaceArgs {
     fn place(&self) -> Result<Place> {
         Ok(match (self.time_us, self.ago, self.offset, self.bytes) {
             (Some(time), ..) => Place::Time(WallTime(time)),
-            (_, Some(ago_ms), ..) => {
-                Place::Time(WallTime(wall().0.saturating_sub(ago_ms.saturating_mul(1000))))
-            }
+            (_, Some(ago_ms), ..) => ago(ago_ms),
             (_, _, Some(offset), _) => Place::Offset(Offset(offset)),
             (_, _, _, Some(bytes)) => Place::Bytes(bytes),
             _ => {

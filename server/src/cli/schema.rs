@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 use cli_support::escape;
+use cli_support::stream_argument::StreamArgument;
 use common::catalog::Kind;
 use common::internal::{Properties, Selector};
 use millrace_client::gateway::new_typed;
@@ -56,6 +57,11 @@ pub(super) async fn create(args: &CreateArgs, kind: Kind, output: Output) -> Res
         Some(schema) => client.handle().create_with_schema(new_typed(name, kind, schema)?).await?,
         None => client.handle().create_of_kind(name.clone(), kind).await?,
     };
+    if StreamArgument::parse(name).id.is_some_and(|id| id != stream && !id.is_system()) {
+        tracing::warn!(
+            "{name} looks like a stream id; write name:{name} where a command takes both"
+        );
+    }
     output.print(&json!({"name": name, "stream": stream.0}), || format!("{name} is {stream}"))
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use clap::Subcommand;
+use cli_support::stream_argument::StreamArgument;
 use cli_support::units;
 use client::Error;
 use client::async_client::Client;
@@ -11,8 +12,10 @@ use common::packed::Compression;
 use common::{Code, Version};
 use serde_json::json;
 
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::Exit;
+use super::loss;
 use super::output::Output;
 use super::retention::{LocateArgs, RetainArgs, locate, retain};
 use super::schema::{self, CreateArgs, FinishArgs, SchemaArgs};
@@ -53,6 +56,8 @@ pub(crate) enum StreamVerb {
         #[arg(long, value_name = "VERSION")]
         through: u64,
         #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
         connect: ConnectArgs,
     },
     /// Deletes a stream and frees its name. The next retention pass trims its records.
@@ -64,6 +69,8 @@ pub(crate) enum StreamVerb {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
         connect: ConnectArgs,
     },
     /// Keeps each key's last record in a snapshot, and trims the stream. Views and Kafka consumers read
@@ -72,6 +79,8 @@ pub(crate) enum StreamVerb {
     Compact {
         /// Stream name, or an id such as `s17`.
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -121,11 +130,11 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             StreamVerb::Describe { names, connect } => {
                 describe(&connect.open().await?, names, output).await?;
             }
-            StreamVerb::Delete { name, force, connect } => {
-                delete(&connect.open().await?, name, *force, output).await?;
+            StreamVerb::Delete { name, force, confirmation, connect } => {
+                delete(&connect.open().await?, name, *force, *confirmation, output).await?;
             }
-            StreamVerb::Compact { name, connect } => {
-                compact(&connect.open().await?, name, output).await?
+            StreamVerb::Compact { name, confirmation, connect } => {
+                compact(&connect.open().await?, name, *confirmation, output).await?
             }
             StreamVerb::Compress { name, codec, connect } => {
                 let client = connect.open().await?;
@@ -138,9 +147,10 @@ pub(crate) fn stream(verb: &StreamVerb, output: Output) -> Result<Exit> {
             }
             StreamVerb::Retain(args) => retain(args, output).await?,
             StreamVerb::Locate(args) => locate(args, output).await?,
-            StreamVerb::Trim { name, through, connect } => {
+            StreamVerb::Trim { name, through, confirmation, connect } => {
                 let client = connect.open().await?;
                 let stream = find_changeable(&client, name).await?;
+                confirmation.ask(loss::by_trim(&client, stream, Version(*through))).await?;
                 let state = client.trim(stream, Version(*through)).await?;
                 let json = json!({
                     "name": name,
@@ -163,9 +173,15 @@ fn parse_codec(name: &str) -> Result<Compression, &'static str> {
     Compression::from_name(name.as_bytes()).ok_or("expected zstd or none")
 }
 
-async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
-    let snapshot =
-        client.compact_stream(find_changeable(client, name).await?).await?.unwrap_or_default();
+async fn compact(
+    client: &Client,
+    name: &str,
+    confirmation: Confirmation,
+    output: Output,
+) -> Result<()> {
+    let stream = find_changeable(client, name).await?;
+    confirmation.ask(loss::by_compaction(client, stream)).await?;
+    let snapshot = client.compact_stream(stream).await?.unwrap_or_default();
     let (records, bytes, through) = (snapshot.record_count, snapshot.bytes, snapshot.through);
     let json = json!({"name": name, "through": through.0, "records": records, "bytes": bytes});
     output.print(&json, || {
@@ -173,15 +189,20 @@ async fn compact(client: &Client, name: &str, output: Output) -> Result<()> {
     })
 }
 
-/// For commands that change a stream: refuses an ambiguous name and internal streams.
+/// For commands that only ask a log server, which knows ids even while the catalog is unavailable.
+pub(super) async fn find_to_describe(client: &Client, name: &str) -> Result<common::StreamId> {
+    match (find_stream(client, name).await, StreamArgument::parse(name).id) {
+        (Err(error), Some(id)) if error.downcast_ref().map(Error::code) != Some(Code::BadName) => {
+            tracing::warn!("taking {name} as an id, because names cannot be looked up: {error:#}");
+            Ok(id)
+        }
+        (found, _) => found,
+    }
+}
+
+/// For commands that change a stream: refuses internal streams.
 async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
-    if let Some(named) = client.find_stream(name).await?.filter(|named| *named != stream) {
-        let detail = format!(
-            "{name:?} is both an id and the name of {named}; give that stream's id or the other's name"
-        );
-        return Err(Error::new(Code::BadName, detail).into());
-    }
     if client.handle().look_up(vec![Selector::Id(stream)]).await?.kind(stream)
         == Some(Kind::Internal)
     {
@@ -194,13 +215,20 @@ async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId
     Ok(stream)
 }
 
-async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Result<()> {
+async fn delete(
+    client: &Client,
+    name: &str,
+    force: bool,
+    confirmation: Confirmation,
+    output: Output,
+) -> Result<()> {
     let stream = find_changeable(client, name).await?;
     if !force && let Some((cursor, _)) = client.handle().retention(stream).await?.lowest() {
         let detail =
             format!("stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force");
         return Err(Error::new(Code::CursorHolds, detail).into());
     }
+    confirmation.ask(loss::by_deletion(client, stream)).await?;
     client.delete_stream(stream).await?;
     output.print(&json!({"name": name, "stream": stream.0}), || {
         format!("deleted {name} ({stream})")
@@ -210,7 +238,7 @@ async fn delete(client: &Client, name: &str, force: bool, output: Output) -> Res
 
 async fn describe(client: &Client, names: &[String], output: Output) -> Result<()> {
     for name in names {
-        let stream = find_stream(client, name).await?;
+        let stream = find_to_describe(client, name).await?;
         for state in client.describe_streams([stream]).await? {
             let json = json!({
                 "name": name,

@@ -11,11 +11,14 @@ use common::catalog::{Catalog, Kind};
 use millrace_client::{Bytes, Database, Limits, Range, Record, RunOptions, Table, Transaction};
 use serde_json::{Value, json};
 
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
+use super::loss;
 use super::output::Output;
 use super::record_json::add_base64;
 use super::schema::{CreateArgs, create};
+use super::text::counted;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum TableVerb {
@@ -76,7 +79,12 @@ pub(crate) enum TableVerb {
     #[command(
         after_help = "Example:\n  millrace table delete-range seats --prefix 12 --dir ./data"
     )]
-    DeleteRange(ScanArgs),
+    DeleteRange {
+        #[command(flatten)]
+        rows: ScanArgs,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -128,6 +136,8 @@ pub(crate) struct ExpireArgs {
     /// Keeps rows until they are deleted.
     #[arg(long, conflicts_with = "after")]
     never: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
@@ -154,7 +164,9 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
             TableVerb::Delete { target, key } => {
                 write(target, &|tx, table| tx.delete(table, key.as_bytes()), output).await?
             }
-            TableVerb::DeleteRange(args) => delete_range(args, output).await?,
+            TableVerb::DeleteRange { rows, confirmation } => {
+                delete_range(rows, *confirmation, output).await?
+            }
         }
         Ok(Exit::Done)
     })
@@ -188,13 +200,18 @@ async fn scan(args: &ScanArgs, output: Output) -> Result<()> {
     Ok(())
 }
 
-async fn delete_range(args: &ScanArgs, output: Output) -> Result<()> {
+async fn delete_range(args: &ScanArgs, confirmation: Confirmation, output: Output) -> Result<()> {
     if args.prefix.is_none() && args.from.is_none() && args.to.is_none() {
         return Err(
             Failure::usage("give --prefix, --from or --to; --prefix '' deletes every row").into()
         );
     }
     let (db, table) = args.source.open().await?;
+    let loss = async {
+        let count = db.run(async |tx| tx.scan(&table, args.range()).await).await?.len() as u64;
+        Ok((count > 0).then(|| format!("deletes {} of {}", counted(count, "row"), table.name())))
+    };
+    confirmation.ask(loss).await?;
     let count = db.run(async |tx| tx.delete_range(&table, args.range()).await).await?;
     output.print(&json!({"deleted": count}), || format!("rows deleted: {count}"))
 }
@@ -215,6 +232,9 @@ async fn expire(args: &ExpireArgs, output: Output) -> Result<()> {
         return Err(Failure::usage("--after 0 would delete every row; --never keeps them").into());
     }
     let (db, table) = args.target.open(Limits::default()).await?;
+    if let Some(age) = args.after.map(Duration::from_millis) {
+        args.confirmation.ask(loss::by_expiry(&db, &table, age)).await?;
+    }
     if args.never || args.after.is_some() {
         db.expire_rows(&table, args.after.map(Duration::from_millis)).await?;
     }

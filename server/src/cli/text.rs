@@ -9,6 +9,11 @@ pub(super) fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "unknown".to_owned(), |value| escaped(&value.to_string()))
 }
 
+/// Such as "1 record" or "2 records".
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 pub(super) fn duration_ms(ms: u64) -> String {
     units::duration(Duration::from_millis(ms))
 }

@@ -1,11 +1,14 @@
 //! The command line: help, forms of output, exit codes, and who gets what on which stream.
 
+mod confirm;
 mod input;
+mod names;
 mod output;
 mod readme;
 mod reference;
 mod shell;
 mod text;
+mod typed_reads;
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -22,8 +25,12 @@ struct Stage {
 
 impl Stage {
     fn new() -> Self {
+        Self::with_options(&[])
+    }
+
+    fn with_options(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+        let node = Node::start(&directory.path().join("node"), &[SMALL_FILES, options].concat());
         Self { node, _directory: directory }
     }
 
@@ -93,7 +100,7 @@ fn results_are_json_on_stdout_and_nothing_else_is() {
     assert_eq!(said(&["stream", "list"])[..], *std::slice::from_ref(created));
     assert_eq!(said(&["stream", "describe", "orders"])[0]["next_offset"], 2);
     assert_eq!(said(&["status"])[0]["serving"], true);
-    let trimmed = &said(&["stream", "trim", "orders", "--through", &version])[0];
+    let trimmed = &said(&["stream", "trim", "orders", "--yes", "--through", &version])[0];
     assert_eq!(trimmed["first_offset"], 1);
 
     let ingested = &said(&["ingest", "wal2json", SAMPLE, "--source", "shop"])[0];

@@ -10,8 +10,10 @@ use client::{AuditItem, Error};
 use common::{Code, LIFE_VERSIONS_MAX, Version};
 use serde_json::json;
 
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
+use super::loss;
 use super::output::{Output, complain};
 
 /// Gaps that the text output lists.
@@ -43,6 +45,8 @@ pub(crate) enum AuditVerb {
         #[arg(long, conflicts_with = "through")]
         all: bool,
         #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
         connect: ConnectArgs,
     },
 }
@@ -65,7 +69,9 @@ pub(crate) fn run(verb: &AuditVerb, output: Output) -> Result<Exit> {
         match verb {
             AuditVerb::Verify { scope, strict } => verify(scope, *strict, output).await,
             AuditVerb::Conflicts(args) => conflicts::run(args, output).await,
-            AuditVerb::Trim { through, connect, .. } => trim(connect, *through, output).await,
+            AuditVerb::Trim { through, confirmation, connect, .. } => {
+                trim(connect, *through, *confirmation, output).await
+            }
         }
     })
 }
@@ -91,10 +97,16 @@ async fn verify(scope: &Scope, is_strict: bool, output: Output) -> Result<Exit> 
     Ok(Exit::No)
 }
 
-async fn trim(connect: &ConnectArgs, through: Option<Version>, output: Output) -> Result<Exit> {
+async fn trim(
+    connect: &ConnectArgs,
+    through: Option<Version>,
+    confirmation: Confirmation,
+    output: Output,
+) -> Result<Exit> {
     let client = connect.open().await?;
     let committed = client.read_version().await?;
     let through = committed_through(through, committed)?;
+    confirmation.ask(loss::by_audit_trim(&client, through)).await?;
     // A log server trims no further than what it knows to be committed.
     client.describe_at([common::StreamId::AUDIT], through).await?;
     let trimmed = client.handle().trim_audit(through).await?.through;

@@ -18,9 +18,11 @@ use time::OffsetDateTime;
 
 pub(super) use self::manage_archive::{ArchiveVerb, run as manage_archive};
 pub(super) use self::restore::{RestoreArgs, run as restore};
+use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on};
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use super::text::counted;
 
 /// Gaps that text output lists for one backup; JSON has all.
 const GAPS_SHOWN_MAX: usize = 10;
@@ -68,6 +70,8 @@ enum BackupVerb {
         /// How many of the newest backups stay. The oldest of them is rewritten as a full backup.
         #[arg(long, value_name = "COUNT")]
         keep: NonZeroU64,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -111,8 +115,10 @@ pub(super) fn run(args: &BackupArgs, output: Output) -> Result<Exit> {
             }
             (Some(BackupVerb::List(source)), None) => list(&source.open()?, output).await,
             (Some(BackupVerb::Verify(source)), None) => verify(source, output).await,
-            (Some(BackupVerb::Prune { source, keep }), None) => {
-                prune(&source.open()?, *keep, output).await
+            (Some(BackupVerb::Prune { source, keep, confirmation }), None) => {
+                let store = source.open()?;
+                confirmation.ask(prune_loss(&store, *keep)).await?;
+                prune(&store, *keep, output).await
             }
             _ => Err(Failure::usage("give either a target, or `list`, `verify` or `prune`").into()),
         }
@@ -165,6 +171,26 @@ async fn prune(store: &Store, keep: NonZeroU64, output: Output) -> Result<()> {
             text(&oldest)
         )
     })
+}
+
+async fn prune_loss(store: &Store, keep: NonZeroU64) -> Result<Option<String>> {
+    let mut chain = match Chain::open(store).await {
+        Err(error) if error.kind() == Some(ErrorKind::NotFound) => return Ok(None),
+        opened => opened?,
+    };
+    let mut copied_count = 0;
+    // For each backup, the records that only earlier ones can restore.
+    let mut trimmed_counts = Vec::new();
+    while let Some(manifest) = chain.next().await? {
+        copied_count = manifest.records.saturating_add(copied_count);
+        trimmed_counts.push(copied_count.saturating_sub(manifest.retained_records()));
+    }
+    let removed_count = (trimmed_counts.len() as u64).saturating_sub(keep.get());
+    Ok((removed_count > 0).then(|| {
+        let backups = counted(removed_count, "backup");
+        let records = counted(trimmed_counts[removed_count as usize], "record");
+        format!("removes {backups}, with {records} that no later backup can restore")
+    }))
 }
 
 async fn warn_of_incomplete(store: &Store) -> Result<Option<u64>> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use cli_support::stream_argument::StreamArgument;
 use client::async_client::Client;
 use common::catalog::Catalog;
 use common::{Code, Offset, StreamId, Version};
@@ -40,12 +41,11 @@ pub(super) async fn look_up<'a>(
     }
     let mut streams = BTreeMap::new();
     for name in names {
-        let id = name.strip_prefix('s').and_then(|id| id.parse().ok()).map(StreamId);
-        let Some(stream) = id.or_else(|| catalog.find(name)) else {
+        let Some(stream) = StreamArgument::parse(name).find_in(&catalog)? else {
             let detail = format!("the reachable log servers know no stream named {name:?}");
             return Err(client::Error::new(Code::NotEnoughReplicas, detail).into());
         };
-        streams.entry(stream).or_insert(name.as_str());
+        streams.entry(stream).or_insert(StreamArgument::shown(name));
     }
     complain(&format!("millrace: warning: reading what the reachable replicas have: {cause:#}"));
     Ok((streams, through))

@@ -1,6 +1,7 @@
 //! `millrace pull --reverse`.
 
 use anyhow::Result;
+use cli_support::stream_argument::StreamArgument;
 use client::Client;
 use common::Offset;
 use millrace_client::{Database, Limits, ReadOptions};
@@ -17,7 +18,7 @@ pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Re
     };
     let db = Database::on_client(client.clone(), Limits::default()).await?;
     let stream = db.find(&name_of(&client, name).await?).await?;
-    let names = [(stream.id(), name.as_str())].into();
+    let names = [(stream.id(), StreamArgument::shown(name))].into();
     let mut printer = Printer {
         args,
         output,
