@@ -131,6 +131,7 @@ bugs! {
     RegisterUnchecked "N01" "Nodes do not compare the register with their epoch." ["O21" "halted"],
     JoinedNeverLeads "N02" "A joined candidate does not take over from a failed leader." ["O21"],
     ReadyBeforeCopy "N03" "A node with an emptied volume is ready before it is a replica." ["O21"],
+    GivenUpResent "P38" "A client resends a lost commit after its caller has given up." ["workload"],
 }
 
 bugs! {
@@ -189,49 +190,44 @@ bugs! {
         ["O1" "workload"],
 }
 
-/// The set of active injected bugs.
+/// The active injected bug, if any, by its index among the bugs of all types.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
-pub struct InjectedBugs(u128);
-
-const _: () = assert!(
-    InjectedBug::ALL.len() + GatewayBug::ALL.len() + LogBug::ALL.len() <= 128,
-    "a bit for each"
-);
+pub struct InjectedBugs(Option<usize>);
 
 impl InjectedBugs {
     /// No bugs.
-    pub const NONE: Self = Self(0);
+    pub const NONE: Self = Self(None);
 
     /// Only this bug.
     #[must_use]
     pub const fn only(bug: InjectedBug) -> Self {
-        Self(1 << bug as u64)
+        Self(Some(bug as usize))
     }
 
     /// Only this bug of the gateway.
     #[must_use]
     pub const fn only_in_gateway(bug: GatewayBug) -> Self {
-        Self(1 << (InjectedBug::ALL.len() + bug as usize))
+        Self(Some(InjectedBug::ALL.len() + bug as usize))
     }
 
     /// Whether the gateway's bug is on and compiled in.
     #[must_use]
     #[inline]
     pub const fn is_active_in_gateway(self, bug: GatewayBug) -> bool {
-        cfg!(feature = "plants") && self.0 & Self::only_in_gateway(bug).0 != 0
+        cfg!(feature = "plants") && self.is(Self::only_in_gateway(bug))
     }
 
     /// Only this bug of the log.
     #[must_use]
     pub const fn only_in_log(bug: LogBug) -> Self {
-        Self(1 << (InjectedBug::ALL.len() + GatewayBug::ALL.len() + bug as usize))
+        Self(Some(InjectedBug::ALL.len() + GatewayBug::ALL.len() + bug as usize))
     }
 
     /// Whether the log's bug is on and compiled in.
     #[must_use]
     #[inline]
     pub const fn is_active_in_log(self, bug: LogBug) -> bool {
-        cfg!(feature = "plants") && self.0 & Self::only_in_log(bug).0 != 0
+        cfg!(feature = "plants") && self.is(Self::only_in_log(bug))
     }
 
     /// Whether it is on and compiled in.
@@ -244,7 +240,11 @@ impl InjectedBugs {
     /// Whether it is on.
     #[must_use]
     pub const fn has(self, bug: InjectedBug) -> bool {
-        self.0 & (1 << bug as u64) != 0
+        self.is(Self::only(bug))
+    }
+
+    const fn is(self, other: Self) -> bool {
+        matches!((self.0, other.0), (Some(own), Some(other)) if own == other)
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_unique_and_bits_do_not_meet() {
+    fn ids_and_indexes_are_unique() {
         let ids: std::collections::BTreeSet<_> =
             InjectedBug::ALL.iter().map(|bug| bug.id()).collect();
         assert_eq!(ids.len(), InjectedBug::ALL.len());
