@@ -5,11 +5,14 @@
 //! ```
 //!
 //! Code written against a handle runs unchanged in the simulator. The queue holds one job for each waiting
-//! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future does not undo
-//! its call. Every method can fail as the [`Session`] call of the same name does.
+//! caller and each dropped [`Reader`]; the session applies its own limits. Dropping a future
+//! [gives up](Session::give_up) its call. Every method can fail as the [`Session`] call of the same name
+//! does.
 
 pub(crate) mod ledger;
 
+use core::pin::Pin;
+use core::task::{Context, Poll};
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
@@ -19,6 +22,7 @@ use common::packed::Compression;
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
+use crate::session::caller::Caller;
 use crate::session::{CallId, PullerId, Response, Session};
 use crate::{Committed, Error, PullFrom, Pulled, RecordRun, Transaction};
 
@@ -50,7 +54,7 @@ type Work = dyn FnOnce(&mut Session, &mut Cx<'_>, CallId) -> Option<Responder> +
 /// Receives the result of a call.
 #[derive(Debug)]
 pub struct Responder {
-    result: oneshot::Sender<Result<Response, Error>>,
+    caller: Caller,
     #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client closes"))]
     on_close: OnClose,
 }
@@ -63,8 +67,9 @@ pub(crate) enum OnClose {
     Abandon,
 }
 
-/// The result of a started call. It is cancelled if the shell stops first.
-pub(crate) type PendingCall = oneshot::Receiver<Result<Response, Error>>;
+/// The result of a started call, or `None` if the shell stops first.
+#[derive(Debug)]
+pub(crate) struct PendingCall(Caller);
 
 /// An open puller, closed on drop.
 #[derive(Debug)]
@@ -90,7 +95,7 @@ impl SessionHandle {
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Response, Error> {
-        self.start(OnClose::Abandon, start).await.map_err(|_| closed_while_waiting())?
+        self.start(OnClose::Abandon, start).await.ok_or_else(closed_while_waiting)?
     }
 
     /// Runs `access` on the session.
@@ -110,6 +115,14 @@ impl SessionHandle {
         let response =
             self.request(|session, cx, call| session.commit(cx, call, transaction)).await?;
         expect_response!(response, Response::Committed)
+    }
+
+    /// Like [`SessionHandle::commit`], but goes on if the future is dropped after its first poll.
+    #[doc(hidden)]
+    pub async fn commit_detached(&self, transaction: Transaction) -> Result<Committed, Error> {
+        let result = self
+            .queue(OnClose::Abandon, |session, cx, call, _| session.commit(cx, call, transaction));
+        expect_response!(result.await.ok_or_else(closed_while_waiting)??, Response::Committed)
     }
 
     /// See [`Session::read_version_shared`].
@@ -382,18 +395,30 @@ impl SessionHandle {
         Ok(batch.map(|batch| batch.runs().collect()).unwrap_or_default())
     }
 
-    /// Queues a call.
+    /// Queues a call, which is given up when its result is dropped.
     pub(crate) fn start(
         &self,
         on_close: OnClose,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> PendingCall {
-        let (result, pending) = oneshot::channel();
-        self.send(move |session, cx, call| {
+        self.queue(on_close, move |session, cx, call, caller| {
+            session.set_caller(call, caller.clone());
             start(session, cx, call);
-            Some(Responder { result, on_close })
+        })
+    }
+
+    fn queue(
+        &self,
+        on_close: OnClose,
+        start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId, &Caller) + Send + 'static,
+    ) -> PendingCall {
+        let caller = Caller::default();
+        let responder = Responder { caller: caller.clone(), on_close };
+        self.send(move |session, cx, call| {
+            start(session, cx, call, &responder.caller);
+            Some(responder)
         });
-        pending
+        PendingCall(caller)
     }
 
     /// Queues work that has no result.
@@ -442,13 +467,13 @@ impl Reader {
         }
         let pending = self.pending.get_or_insert_with(|| {
             self.want = want;
-            self.handle.start(OnClose::Abandon, move |session, cx, call| {
+            self.handle.queue(OnClose::Abandon, move |session, cx, call, _| {
                 session.pull(cx, call, puller, want)
             })
         });
         let result = pending.await;
         self.pending = None;
-        Some(result.ok()?.and_then(|response| expect_response!(response, Response::Pulled)))
+        Some(result?.and_then(|response| expect_response!(response, Response::Pulled)))
     }
 }
 
@@ -456,6 +481,20 @@ impl Drop for Reader {
     fn drop(&mut self) {
         let puller = self.puller;
         self.handle.notify(move |session, cx| session.close_puller(cx, puller));
+    }
+}
+
+impl Future for PendingCall {
+    type Output = Option<Result<Response, Error>>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(cx.waker())
+    }
+}
+
+impl Drop for PendingCall {
+    fn drop(&mut self) {
+        self.0.leave();
     }
 }
 
@@ -469,13 +508,19 @@ impl Job {
 impl Responder {
     /// Wakes the caller, if it still waits.
     pub(crate) fn complete(self, result: Result<Response, Error>) {
-        let _cancelled = self.result.send(result);
+        self.caller.set_result(result);
     }
 
     /// Whether a closing client must wait for this call.
     #[cfg(feature = "face")]
     pub(crate) fn delays_close(&self) -> bool {
-        self.on_close == OnClose::Wait && !self.result.is_canceled()
+        self.on_close == OnClose::Wait && !self.caller.has_left()
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        self.caller.end();
     }
 }
 

@@ -13,7 +13,7 @@
 //! A call costs a channel send and a oneshot, never a task. The driver takes queued calls in batches, so that
 //! the requests of many callers leave in one packet.
 //!
-//! Dropping a future does not undo its call: a commit goes on, and its outcome is lost with the future.
+//! Dropping a future [gives up](Session::give_up) its call. A commit that was already sent may still succeed.
 #![expect(
     clippy::disallowed_types,
     reason = "the shell of the client: clocks, sockets and tasks are its trade"
@@ -184,7 +184,7 @@ impl Client {
         &self,
         call: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Response, Error> {
-        self.start(call).await.ok_or_else(closed)?.await.map_err(|_| closed())?
+        self.start(call).await.ok_or_else(closed)?.await.ok_or_else(closed)?
     }
 
     /// Queues a call once there is a slot. Returns `None` if the client is closed.
@@ -431,6 +431,9 @@ impl DerefMut for PendingTransaction {
 }
 
 /// The verdict of a transaction that has been submitted.
+///
+/// Dropping it after a poll gives up: the transaction is not sent any more. If it is dropped without a poll,
+/// the transaction is sent, but not again once its request is lost.
 #[derive(Debug)]
 #[must_use = "the verdict is lost with the future"]
 pub struct CommitFuture {
@@ -444,8 +447,8 @@ impl Future for CommitFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(verdict) = &mut self.verdict else { return Poll::Ready(Err(closed())) };
         Pin::new(verdict).poll(cx).map(|answered| match answered {
-            Ok(response) => expect_response!(response?, Response::Committed),
-            Err(_) => Err(closed_while_waiting()),
+            Some(response) => expect_response!(response?, Response::Committed),
+            None => Err(closed_while_waiting()),
         })
     }
 }

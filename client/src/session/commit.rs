@@ -35,6 +35,7 @@
 //!   It gets a new id if the session chose the old one. With a caller's id, it fails as a conflict.
 //!   If that version has left the conflict window, it fails as too old.
 //! - A transaction in an ordered lane is not resent, and fails with `lane_broken`.
+//! - A transaction whose caller has given up is not sent at all any more (module `give_up`).
 //!
 //! A request carries the epoch in which it was first sent. A refusal for the wrong epoch, or a negative
 //! verdict from a later epoch, proves nothing about an earlier transmission: proxies of two epochs can have
@@ -44,6 +45,7 @@
 mod batch;
 pub(super) mod batch_limit;
 mod find;
+mod give_up;
 mod merge;
 pub(super) mod state;
 mod written_keys;
@@ -58,6 +60,7 @@ use common::{
 
 use self::state::{Commit, Phase, Sent};
 use super::call_start::CallStart;
+use super::caller::Caller;
 use super::ids::{Item, Key, LaneId, Owner};
 use super::lane::state::Turn;
 use super::request::state::{Ask, Reply};
@@ -211,6 +214,9 @@ impl Session {
 
     fn send_commit(&mut self, cx: &mut Cx<'_>, key: Key, proxy: Endpoint) {
         let commit = &self.commits[&key];
+        if commit.cannot_have_committed() && self.is_given_up(cx, key) {
+            return self.finish_given_up(cx, key);
+        }
         if commit.cannot_have_committed() && commit.batching() > self.cluster.batching(proxy) {
             let error = Error::new(Code::Unsupported, "the proxy takes no such batch");
             return self.finish_commit(cx, key, Err(error));
@@ -295,7 +301,9 @@ impl Session {
         if let Phase::Sent(sent) | Phase::FenceSent(sent) = &mut commit.phase {
             sent.wait *= 2;
         }
-        cx.send(sent.proxy, sent.epoch, request);
+        if matches!(commit.phase, Phase::FenceSent(_)) || !self.is_given_up(cx, key) {
+            cx.send(sent.proxy, sent.epoch, request);
+        }
         self.wake_sent(cx, key);
     }
 
@@ -324,6 +332,7 @@ impl Session {
             }
             commit.phase = Phase::Fence;
             let lane = commit.lane;
+            self.callers_of(key).for_each(Caller::require_presence);
             self.alarms.clear(Item::Commit(key));
             self.ready.insert(Item::Commit(key));
             if let Some(lane) = lane {
@@ -482,11 +491,16 @@ impl Session {
         first.filter(|_| found.next().is_none())
     }
 
-    fn finish_commit(&mut self, cx: &mut Cx<'_>, key: Key, result: Result<Committed, Error>) {
+    fn remove_commit(&mut self, key: Key) -> Box<Commit> {
         let commit = self.commits.remove(&key).expect("a commit ends once");
         self.ready.remove(&Item::Commit(key));
         self.alarms.clear(Item::Commit(key));
         self.bytes = self.bytes.checked_sub(commit.bytes).expect("bytes were counted once");
+        commit
+    }
+
+    fn finish_commit(&mut self, cx: &mut Cx<'_>, key: Key, result: Result<Committed, Error>) {
+        let commit = self.remove_commit(key);
         if commit.pinned && result.is_ok() {
             self.batch_limit.grow(commit.members.len().max(1));
         }

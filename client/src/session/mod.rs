@@ -42,6 +42,7 @@
 
 mod alarms;
 mod call_start;
+pub(crate) mod caller;
 mod catalog;
 mod cluster;
 mod commit;
@@ -137,6 +138,7 @@ impl Session {
             batch_limit: BatchLimit::default(),
             is_in_burst: false,
             in_flight: DequeMap::default(),
+            callers: DequeMap::default(),
             bytes: 0,
             commits: DequeMap::default(),
             lanes: BTreeMap::new(),
@@ -652,7 +654,9 @@ impl Session {
 
     fn complete(&mut self, call: CallId, result: Result<Response, Error>) {
         self.in_flight.remove(&call);
+        self.callers.remove(&call);
         for call in self.shared_reads.take_followers(call) {
+            self.callers.remove(&call);
             self.done.push((call, result.clone()));
         }
         self.done.push((call, result));

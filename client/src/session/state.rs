@@ -6,6 +6,7 @@ use common::{DequeMap, Endpoint, Epoch, RequestId, Time, Version, WallTime};
 
 use super::alarms::Alarms;
 use super::call_start::CallStart;
+use super::caller::Caller;
 use super::catalog::state::CatalogFollower;
 use super::cluster::Cluster;
 use super::commit::batch_limit::BatchLimit;
@@ -34,6 +35,8 @@ pub struct Session {
     pub(super) is_in_burst: bool,
     /// Calls that have started and not completed, excluding pulls.
     pub(super) in_flight: DequeMap<CallId, ()>,
+    /// Of the open calls that can be given up.
+    pub(super) callers: DequeMap<CallId, Caller>,
     /// Bytes of all transactions in flight and waiting.
     pub(super) bytes: u64,
     /// Boxed, because the map moves its values about.

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 import millrace
-from conftest import values
+from conftest import Node, values
 from millrace import aio
 
 
@@ -122,3 +122,20 @@ async def test_close_ends_waiting_calls(node, adb, stream):
     for call in (reads[1], adb.append(stream, "b")):
         with pytest.raises(millrace.ClosedError, match="connection is closed"):
             await call
+
+
+@in_loop
+async def test_a_cancelled_commit_is_not_sent_again() -> None:
+    with Node() as node:
+        async with await node.connect(aio) as db:
+            stream = await db.stream("s")
+            await db.run(lambda tx: tx.append(stream, "first"))
+            with node.paused():
+                with pytest.raises(asyncio.TimeoutError):
+                    await asyncio.wait_for(db.run(lambda tx: tx.append(stream, "given up")), 0.2)
+                awaited = await started(db.run(lambda tx: tx.append(stream, "awaited")))
+                node.kill()
+            node.start()
+            await awaited
+            with node.connect() as reader:
+                assert values(reader.pull(reader.stream("s"))) == [b"first", b"awaited"]

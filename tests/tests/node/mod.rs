@@ -5,6 +5,7 @@ mod bad_input;
 mod commit_batches;
 mod corrupt;
 mod filter;
+mod given_up;
 mod http;
 mod kill9;
 mod quickstart;

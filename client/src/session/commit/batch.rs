@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// The batch has not committed and never will (I16). The members whose reads have conflicted fail.
-    fn split_batch(&mut self, cx: &mut Cx<'_>, batch: &Commit, error: &Error) {
+    pub(super) fn split_batch(&mut self, cx: &mut Cx<'_>, batch: &Commit, error: &Error) {
         let lost = if let Error::Retry { conflicts, .. } = error { &conflicts[..] } else { &[] };
         let mut reads = 0..0;
         for (call, member) in split(&batch.request, &batch.members) {

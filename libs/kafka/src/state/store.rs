@@ -173,7 +173,7 @@ impl Store {
             if changes.transaction.is_empty() {
                 return Ok((output, None));
             }
-            // Without any read, the session would resend an abandoned commit after later ones.
+            // Without any read, the session would resend a lost commit however old its state is.
             changes.transaction.read_point(STREAM_NAME.as_bytes());
             match self
                 .runtime

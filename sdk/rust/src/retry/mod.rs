@@ -110,7 +110,7 @@ impl Database {
     ///
     /// After a conflict or a failure, `body` may run again until [`Limits::timeout`](crate::Limits::timeout),
     /// so it should have no other effects. Only an attempt with read or write locks must end within 5 s.
-    /// If this future is dropped, a commit that was already sent may still succeed.
+    /// If this future is dropped, nothing more is sent, but a commit that was already sent may still succeed.
     pub async fn run<T, F>(&self, body: impl FnMut(Transaction) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,

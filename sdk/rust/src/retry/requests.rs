@@ -113,7 +113,8 @@ impl Request {
                 .record(stream, &part.encode())
                 .write_point(&conflict_key(stream, b""));
             part.ranges.iter().for_each(|range| range.declare_write(&mut transaction));
-            db.0.session.commit(transaction).await
+            // Nobody waits for a withdrawal.
+            db.0.session.commit_detached(transaction).await
         };
         scope.attempt(db, commit).await;
     }
