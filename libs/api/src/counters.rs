@@ -1,6 +1,7 @@
 //! Requests that only add to one row. Concurrent ones share a transaction, with an outcome for each.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -17,7 +18,8 @@ pub(crate) type Adds = Combiner<Add, Committed<Added>>;
 type Added = Option<Result<Decided>>;
 
 pub(crate) struct Add {
-    amount: i64,
+    /// Gone once the caller has given up.
+    amount: Weak<i64>,
     row: Option<OutcomeRow>,
 }
 
@@ -47,6 +49,7 @@ impl Gateway {
         row: Option<&OutcomeRow>,
     ) -> Result<Committed<Decided>> {
         let table = self.table(table).await?;
+        let amount = Arc::new(amount);
         loop {
             let shared = (self.db.clone(), table.clone(), key.clone());
             let commit = |adds: Vec<Add>| async move {
@@ -56,7 +59,7 @@ impl Gateway {
                 let outcomes = core::mem::take(&mut all.value);
                 Ok(outcomes.into_iter().map(|own| all.clone().with_value(own)).collect())
             };
-            let add = Add { amount, row: row.cloned() };
+            let add = Add { amount: Arc::downgrade(&amount), row: row.cloned() };
             let mut committed = self.adds.run(&self.db, (&table, key), add, commit).await?;
             if let Some(decided) = committed.value.take() {
                 return Ok(committed.with_value(decided?));
@@ -72,7 +75,7 @@ async fn decide(tx: Transaction, table: &Table, key: &Bytes, adds: &[Add]) -> Re
     new.retain(|(add, stored)| {
         stored.is_none() && add.row.as_ref().is_none_or(|row| ids.insert(&row.key))
     });
-    let amounts = Vec::from_iter(new.iter().map(|(add, _)| add.amount));
+    let amounts = Vec::from_iter(new.iter().map(|(add, _)| add.amount.clone()));
     let sums = add_each(&tx, table, key, &amounts).await?;
     for ((add, own), sum) in new.into_iter().zip(sums) {
         let outcome =

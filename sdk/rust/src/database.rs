@@ -6,7 +6,7 @@ use core::fmt;
 use core::pin::pin;
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use client::handle::SessionHandle;
 use common::catalog::Catalog;
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     pub(crate) tables: Mutex<BTreeMap<StreamId, Table>>,
     pub(crate) read_versions: ReadVersions,
     pub(crate) queues: Queues,
-    pub(crate) adds: Combiner<i64, Result<i64>>,
+    pub(crate) adds: Combiner<Weak<i64>, Result<i64>>,
     pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) requests: Requests,

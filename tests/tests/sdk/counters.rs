@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -87,5 +88,19 @@ fn a_slow_transaction_gets_its_turn_with_retry_tokens() {
         };
         let fast = async { while db.add(&table, "k", 1).await.unwrap() > 0 {} };
         tokio::join!(slow, fast);
+    });
+}
+
+#[test]
+fn an_add_that_was_given_up_leaves_its_group() {
+    with_table(async |_, db, table| {
+        // The first has a transaction of its own, and the others share the next.
+        let mut adds = [1, 20, 300].map(|amount| Box::pin(db.add(&table, "k", amount)));
+        assert!(adds.iter_mut().all(|add| add.now_or_never().is_none()));
+        let [first, given_up, last] = adds;
+        drop(given_up);
+        first.await.unwrap();
+        put(&db, &table, "k", "0").await;
+        assert_eq!(last.await.unwrap(), 300);
     });
 }

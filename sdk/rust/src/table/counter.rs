@@ -1,5 +1,7 @@
 //! Counters: rows whose value is a signed 64-bit integer in decimal.
 
+use std::sync::{Arc, Weak};
+
 use crate::range::owned;
 use crate::{Bytes, Code, Conflict, Database, Error, Result, Table, Transaction};
 
@@ -13,26 +15,33 @@ impl Database {
     pub async fn add(&self, table: &Table, key: impl AsRef<[u8]>, amount: i64) -> Result<i64> {
         let key = owned(key);
         let shared = (self.clone(), table.clone(), key.clone());
-        let commit = |amounts: Vec<i64>| async move {
+        let commit = |amounts: Vec<Weak<i64>>| async move {
             let (db, table, key, amounts) = (&shared.0, &shared.1, &shared.2, &amounts);
             db.run(|tx| async move { add_each(&tx, table, key, amounts).await }).await
         };
-        self.0.adds.run(self, (table, &key), amount, commit).await?
+        let amount = Arc::new(amount);
+        self.0.adds.run(self, (table, &key), Arc::downgrade(&amount), commit).await?
     }
 }
 
 /// Adds the amounts with one put, and returns the sum after each. Those that fail are left out of the put.
+///
+/// Each caller holds its amount while it waits. One that gives up after the read and then writes the row
+/// makes this attempt conflict, and the next one leaves its amount out.
 pub async fn add_each(
     tx: &Transaction,
     table: &Table,
     key: &Bytes,
-    amounts: &[i64],
+    amounts: &[Weak<i64>],
 ) -> Result<Vec<Result<i64>>> {
     let stored = tx.get(table, key).await?;
     let mut written: Option<Bytes> = None;
     let mut sums = Vec::with_capacity(amounts.len());
     for amount in amounts {
-        let next = sum((table, key), written.as_deref().or(stored.as_deref()), *amount);
+        let next = match amount.upgrade() {
+            Some(amount) => sum((table, key), written.as_deref().or(stored.as_deref()), *amount),
+            None => Err(Error::new(Code::TimedOut, "the caller gave up")),
+        };
         sums.push(next.inspect(|sum| written = Some(sum.to_string().into())));
     }
     if let Some(value) = written {
