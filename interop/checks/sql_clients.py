@@ -2,6 +2,9 @@
 
 import asyncio
 import json
+import os
+import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from datetime import UTC, date, datetime, time
@@ -12,7 +15,7 @@ import asyncpg
 import psycopg
 
 from interop.engines.jvm import compiled
-from interop.harness import HOST, Context, expect, expect_same, run, wait_until
+from interop.harness import HANG_SECONDS, HOST, Context, expect, expect_same, run, wait_until
 from interop.install import maven_jars
 from interop.millrace import Millrace
 from interop.sql.frontend import Frontend, expect_outcome, outcome, program
@@ -66,6 +69,7 @@ def check(context: Context) -> str:
         *compiled("JdbcClient", jars, context.directory), f"jdbc:postgresql://{HOST}:{frontend.port}/millrace"
     )
     flush_and_cancel(frontend, node)
+    disconnect_in_outage(frontend, node)
     share_memory(Frontend(context, node, "--memory-mib", "8"))
     session = frontend.connect()
     for sql in UNSUPPORTED:
@@ -177,3 +181,25 @@ def flush_and_cancel(frontend: Frontend, node: Millrace) -> None:
         expect(flushed.result() == "57014", f"a cancelled FLUSH gives {flushed.result()}")
     node.cli("cursor", "advance", "t", "engine", version)
     expect_outcome(session, "FLUSH engine", "FLUSH")
+
+
+def disconnect_in_outage(frontend: Frontend, node: Millrace) -> None:
+    """The statement of a client that has left must not overwrite a later one."""
+    session = frontend.connect()
+    session.execute("CREATE TABLE state (k int PRIMARY KEY, v text)")
+    session.execute("INSERT INTO state VALUES (1, 'first')")
+    leaving = frontend.connect()
+    process = node.servers[1].process
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
+    leaving.pgconn.send_query(b"UPDATE state SET v = 'given up'")
+    with socket.socket(fileno=os.dup(leaving.fileno())) as raw:
+        raw.settimeout(HANG_SECONDS)
+        raw.shutdown(socket.SHUT_WR)
+        reply = raw.recv(1000)
+    expect(b"08006" in reply, f"the statement went on without its client: {reply!r}")
+    node.kill(1)
+    node.restart(1)
+    expect_outcome(session, "UPDATE state SET v = 'newer' WHERE v = 'first'", "UPDATE 1")
+    expect_outcome(session, "SELECT v FROM state", [("newer",)])
+    session.execute("DROP TABLE state")

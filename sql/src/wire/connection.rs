@@ -1,5 +1,7 @@
 //! The message loop of a session, simple queries, and COPY's input.
 
+use core::pin::pin;
+
 use bytes::{Bytes, BytesMut};
 use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::copy::CopyInResponse;
@@ -77,7 +79,7 @@ impl<'a> Connection<'a> {
             Message::Describe(describe) => self.describe(&describe)?,
             Message::Execute(execute) => self.execute_portal(execute).await?,
             Message::Close(close) => self.close(&close),
-            Message::Sync(_) => self.session.sync().await?,
+            Message::Sync(_) => self.sync().await?,
             Message::Flush(_) => self.socket.flush().await?,
             // The rest of a COPY that has failed.
             Message::CopyData(_) | Message::CopyDone(_) | Message::CopyFail(_) => {}
@@ -90,7 +92,7 @@ impl<'a> Connection<'a> {
         let statements = syntax::parse(sql)?;
         let count = statements.len();
         if count == 0 {
-            self.session.sync().await?;
+            self.sync().await?;
             self.socket.send(EmptyQueryResponse::new());
         }
         for (number, statement) in (1..).zip(statements) {
@@ -116,7 +118,7 @@ impl<'a> Connection<'a> {
             Statement::Deallocate(Some(name)) => self.named.deallocate(name)?,
             _ => {}
         }
-        let reply = self.session.execute(request, then).await?;
+        let reply = self.socket.while_connected(pin!(self.session.execute(request, then))).await?;
         match &*statement {
             Statement::Deallocate(None) | Statement::DiscardAll => self.named.deallocate_all(),
             Statement::RollbackTo(_) => {
@@ -129,6 +131,10 @@ impl<'a> Connection<'a> {
             _ => {}
         }
         Ok(reply)
+    }
+
+    async fn sync(&mut self) -> Outcome {
+        self.socket.while_connected(pin!(self.session.sync())).await
     }
 
     pub(super) async fn send_rows(
@@ -166,7 +172,7 @@ impl<'a> Connection<'a> {
         let mut data = Vec::new();
         let memory = Reservation::default();
         self.socket.flush().await?;
-        let mut interrupt = core::pin::pin!(self.session.interrupt());
+        let mut interrupt = pin!(self.session.interrupt());
         loop {
             let message = tokio::select! {
                 message = self.socket.receive() => message?,

@@ -1,5 +1,6 @@
 //! Reads and writes whole messages. Output is sent when it is large, or before waiting for input.
 
+use core::time::Duration;
 use std::io;
 
 use bytes::BytesMut;
@@ -15,6 +16,10 @@ use crate::limits::TRANSACTION_BYTES_MAX;
 use crate::value::utf8;
 
 const BUFFER_BYTES: usize = 16 << 10;
+/// Input that is read during a statement, to notice the end of the connection after it.
+const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
+/// Lets a client send a statement and disconnect without waiting for the reply.
+const DISCONNECT_GRACE: Duration = Duration::from_millis(100);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static> Stream for T {}
@@ -64,6 +69,18 @@ impl Socket {
         Ok(self.input[0])
     }
 
+    /// Drops `work` if the client disconnects: a replay or a resent commit could overwrite its next write.
+    pub(super) async fn while_connected<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Error>> + Unpin,
+    ) -> Outcome<T> {
+        tokio::select! {
+            biased;
+            Err(error) = self.read_ahead() => Err(error.into()),
+            result = work => Ok(result?),
+        }
+    }
+
     pub(super) fn send(&mut self, message: impl Message) {
         message.encode(&mut self.output).expect("the limits keep messages small enough");
     }
@@ -99,6 +116,18 @@ impl Socket {
         if self.input.is_empty() && self.input.try_reclaim(64 * BUFFER_BYTES) {
             self.input = BytesMut::new();
         }
+        self.read().await
+    }
+
+    async fn read_ahead(&mut self) -> io::Result<()> {
+        tokio::time::sleep(DISCONNECT_GRACE).await;
+        while self.input.len() < READ_AHEAD_BYTES_MAX {
+            self.read().await?;
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> io::Result<()> {
         self.input.reserve(BUFFER_BYTES);
         match self.stream.read_buf(&mut self.input).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
