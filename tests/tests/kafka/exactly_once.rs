@@ -53,6 +53,39 @@ fn a_transaction_over_the_limit_is_aborted_and_freed() {
 }
 
 #[test]
+fn a_transaction_with_a_deleted_topic_can_only_abort() {
+    // Five records need several commits.
+    for (kind, is_recreated, count) in
+        [("table", true, 1), ("stream", true, 5), ("stream", false, 1)]
+    {
+        let (_directory, node, mut wire) = start(TINY_FILES);
+        let open = Open::begin(&mut wire, HOUR_MS);
+        let row = |number| Record::put("k", large(number).value);
+        for topic in ["kept", "deleted"] {
+            node.cli(&[kind, "create", topic]);
+            assert_eq!(open.add_topic(&mut wire, topic), 0);
+            for sequence in 0..count {
+                open.produce_to(&mut wire, topic, sequence, row(sequence)).unwrap();
+            }
+        }
+        node.cli(&["stream", "delete", "deleted"]);
+        if is_recreated {
+            node.cli(&[kind, "create", "deleted"]);
+        }
+        let refused = Kafka::TransactionAbortable.code();
+        assert_eq!(
+            [true, true, false].map(|commits| open.end(&mut wire, commits)),
+            [refused, refused, 0]
+        );
+
+        assert_eq!(open.add_topic(&mut wire, "kept"), 0);
+        open.produce_to(&mut wire, "kept", count, row(count)).unwrap();
+        assert_eq!(open.end(&mut wire, true), 0);
+        assert!(wire.read_all("kept") == [(0, row(count))]);
+    }
+}
+
+#[test]
 fn a_transaction_left_open_is_aborted_and_freed() {
     let (_directory, node, mut wire) = start(SMALL_FILES);
     let open = Open::begin(&mut wire, 500);

@@ -54,7 +54,11 @@ impl Open {
     }
 
     pub(crate) fn try_add_partition(&self, wire: &mut Wire) -> i16 {
-        let topic = message!(AddPartitionsToTxnTopic { name: string("t"), partitions: vec![0] });
+        self.add_topic(wire, "t")
+    }
+
+    pub(crate) fn add_topic(&self, wire: &mut Wire, name: &str) -> i16 {
+        let topic = message!(AddPartitionsToTxnTopic { name: string(name), partitions: vec![0] });
         let response = wire.call(&message!(AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: string("x"),
             v3_and_below_producer_id: self.producer_id,
@@ -69,9 +73,19 @@ impl Open {
         sequence: i32,
         record: Record,
     ) -> Result<i64, i16> {
+        self.produce_to(wire, "t", sequence, record)
+    }
+
+    pub(crate) fn produce_to(
+        &self,
+        wire: &mut Wire,
+        topic: &str,
+        sequence: i32,
+        record: Record,
+    ) -> Result<i64, i16> {
         let batch =
             with_producer(&batch(&[record], None), TRANSACTIONAL_BIT, self.producer_id.0, sequence);
-        wire.produce_with(&produce_request("t", batch).with_transactional_id(Some(string("x"))))
+        wire.produce_with(&produce_request(topic, batch).with_transactional_id(Some(string("x"))))
     }
 
     pub(crate) fn end(&self, wire: &mut Wire, committed: bool) -> i16 {

@@ -11,7 +11,7 @@ use common::{GatewayBug, StreamId, Version};
 use super::end::Epoch;
 use super::staging::Part;
 use crate::Gateway;
-use crate::error::{Failure, Kafka, Result};
+use crate::error::{Failure, Kafka, Result, fail};
 use crate::groups::keep_group;
 use crate::state::rows::{Status, TransactionRow};
 use crate::state::{Changes, State};
@@ -27,7 +27,7 @@ struct Copying<'a>(&'a Copies, &'a str);
 
 impl Gateway {
     /// Commits the transaction that was opened at `begun`. It may be decided after an error too, so every
-    /// error is one that clients retry.
+    /// error is one that clients retry, except for TRANSACTION_ABORTABLE.
     pub(super) async fn commit_transaction(
         &self,
         id: &str,
@@ -40,6 +40,10 @@ impl Gateway {
                 Ok(Status::Committed) => return Ok(()),
                 Ok(Status::Ongoing | Status::Committing) => {}
                 Ok(_) => return Err(Kafka::ConcurrentTransactions.into()),
+                Err(failure) if failure.error == Kafka::TransactionAbortable => {
+                    tracing::warn!(code = "kafka_commit_refused", transactional_id = ?id, "{failure}");
+                    return Err(failure);
+                }
                 Err(failure) => {
                     tracing::warn!(code = "kafka_commit_delayed", transactional_id = ?id, "{failure}");
                     return Err(Failure { error: Kafka::CoordinatorNotAvailable, ..failure });
@@ -73,22 +77,30 @@ impl Gateway {
             if current(state) != row
                 || row.producer_rows(state).any(|of| of.position.version > through)
             {
-                return Ok(row.status);
+                return Ok(Some(row.status));
             }
             changes.allow_growth();
+            if row.status == Status::Ongoing && row.has_deleted_partition(state) {
+                // The write conflicts with an attempt that has not seen the deletion.
+                return changes.put_transaction(state, id, &row).map(|()| None);
+            }
             row.depend_on_staged(changes)?;
             let next = self.write_part(state, changes, &row, &part)?;
             let next = if row.status == Status::Ongoing { epoch.apply(next) } else { next };
-            changes.put_transaction(state, id, &next).map(|()| next.status)
+            changes.put_transaction(state, id, &next).map(|()| Some(next.status))
         });
         let (status, committed) = copied.await?;
+        let Some(status) = status else {
+            return fail(Kafka::TransactionAbortable, "a topic of the transaction was deleted");
+        };
         if let Some(committed) = committed.filter(|_| status == Status::Committing) {
             self.store.reach(committed.position.version).await?;
         }
         Ok(status)
     }
 
-    /// Returns the next row. As in Kafka, what belongs to a deleted topic is dropped.
+    /// Returns the next row. It drops the batches of a topic that was deleted after the decision, and the
+    /// offsets of any deleted topic, as a deletion after the commit would.
     fn write_part(
         &self,
         state: &State,

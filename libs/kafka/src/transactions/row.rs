@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::Knobs;
+use common::{Knobs, StreamId};
 
 use crate::fetch::Range;
 use crate::state::rows::{Producer, ProducerRow, Status, TransactionRow};
@@ -40,6 +40,11 @@ impl TransactionRow {
             .keys()
             .filter_map(|stream| state.producers.get(&(*stream, self.producer.id)));
         rows.filter(|stored| stored.row.staged.begun == self.begun)
+    }
+
+    /// A topic that is created again has other streams.
+    pub(super) fn has_deleted_partition(&self, state: &State) -> bool {
+        self.partitions.keys().any(|stream| !state.catalog.contains(StreamId(*stream)))
     }
 
     pub(super) fn add_partition(&mut self, range: &Range) {
