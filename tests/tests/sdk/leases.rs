@@ -1,6 +1,6 @@
 //! Rows with a TTL, and pulls of single keys.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millrace_client::{PullOptions, Record};
 use serde_json::json;
@@ -65,4 +65,31 @@ fn a_pull_selects_a_key_or_a_prefix() {
             assert_eq!(responses.last().unwrap()["done"], true);
         }
     });
+}
+
+#[test]
+fn rows_expire_on_a_node_that_restarts_more_often_than_their_age() {
+    const AGE: Duration = Duration::from_secs(2);
+    for has_ttl in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut node = Node::start(directory.path(), tests::SMALL_FILES);
+        run(async {
+            let db = connect(&node).await;
+            let table = db.table("t").await.unwrap();
+            let began = Instant::now();
+            if has_ttl {
+                db.run(async |tx| tx.put_with_ttl(&table, "k", "v", AGE)).await.unwrap();
+            } else {
+                db.expire_rows(&table, Some(AGE)).await.unwrap();
+                put(&db, &table, "k", "v").await;
+            }
+            while !rows(&db, &table).await.is_empty() {
+                assert!(began.elapsed() < HANG, "the row does not expire");
+                node.kill();
+                node.start_again();
+                tokio::time::sleep(AGE / 3).await;
+            }
+            assert!(began.elapsed() > AGE, "I32: the row has expired early");
+        });
+    }
 }

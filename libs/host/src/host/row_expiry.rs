@@ -1,7 +1,7 @@
 //! Expires rows on the node of the first proxy. Every node measures ages for that, since any may be next.
 
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::Client;
 use common::NodeId;
@@ -14,6 +14,10 @@ use tokio::time::sleep;
 use super::ages::AgesFile;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Ages are measured and saved often after a start, so that a crash loses only about this part of the uptime.
+/// Otherwise nothing would ever age on a node that restarts between two retention passes.
+const UPTIME_DIVISOR: u32 = 8;
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Memory for the table that is being scanned, and for the deadlines of rows with a TTL.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 const DEADLINE_BYTES_MAX: usize = 64 << 20;
@@ -27,17 +31,21 @@ pub(super) async fn run(node: NodeId, client: Client, file: AgesFile) {
     let used_bytes = &Cell::new(0);
     let measure = async {
         let mut file = file.clone();
+        let started = Instant::now();
+        let mut save_at = started;
         loop {
+            let unsaved_max = started.elapsed() / UPTIME_DIVISOR;
             if let (Ok(view), Ok(version)) = (client.cluster().await, client.read_version().await) {
                 file.observe(version);
-                // Otherwise each restart would add up to a retention pass to a TTL.
-                if used_bytes.get() > 0 {
+                // A TTL can be much shorter than a retention pass.
+                if used_bytes.get() > 0 || Instant::now() >= save_at {
                     file.save();
+                    save_at = Instant::now() + unsaved_max;
                 }
                 ages.replace(VersionAges::clone(&file.ages()));
                 sender.send_replace(view.proxies.first().is_some_and(|proxy| proxy.node == node));
             }
-            sleep(INTERVAL).await;
+            sleep(unsaved_max.clamp(INTERVAL_MIN, INTERVAL)).await;
         }
     };
     let expire = async {
