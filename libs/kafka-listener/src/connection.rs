@@ -13,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::tcp::SharedTcp;
@@ -27,8 +27,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 /// How soon a throttled request notices a raised limit or a refund.
 const THROTTLE_CHECK: Duration = Duration::from_millis(50);
-/// A Produce request that has waited this long is stored only after a [`probe`].
+/// A request that has waited this long may be [`abandoned`]. A Produce request then begins with a [`probe`].
 const PROBE_AFTER: Duration = Duration::from_secs(1);
+/// How soon such a request notices that its client has closed.
+const CLOSE_CHECK: Duration = Duration::from_millis(10);
 /// The longest round trip at which a probe notices a closed socket.
 const PROBE_WAIT: Duration = Duration::from_millis(50);
 /// The start of the length prefix of every response below 16 MiB.
@@ -218,7 +220,11 @@ async fn answer(
         let fetching = admitted.filter(|_| api_key(&waiting[0].request) == Some(ApiKey::Fetch));
         wait_out_throttle(|| fetching.map_or(Duration::ZERO, Admitted::fetch_pause)).await;
         let slot = OptionFuture::from(fetching.map(Admitted::begin_fetch)).await;
-        let handled = handle(&mut connection, &waiting).await?;
+        let handled = tokio::select! {
+            biased;
+            Some(error) = abandoned(&waiting, tcp) => break error,
+            handled = handle(&mut connection, &waiting) => handled?,
+        };
         drop(slot);
         let Some(unsent) = handled.responses.strip_prefix(sent) else {
             return Err(refuse("the response to a delayed Produce request exceeds 16 MiB"));
@@ -248,6 +254,21 @@ async fn probe(
     frames::write(writer, PROBE).await?;
     sleep(PROBE_WAIT).await;
     tcp.check_connected().map(|()| PROBE)
+}
+
+/// Waits until the client of a slow request has closed. Another attempt to commit the request could
+/// overwrite what that client writes next. `None` for requests that go on without their client.
+async fn abandoned(waiting: &[Frame<'_>], tcp: &SharedTcp) -> Option<io::Error> {
+    use ApiKey::{Fetch, JoinGroup, LeaveGroup, SyncGroup};
+    if matches!(api_key(&waiting[0].request)?, Fetch | JoinGroup | SyncGroup | LeaveGroup) {
+        return None;
+    }
+    sleep_until(waiting[0].arrived_at + PROBE_AFTER).await;
+    while !tcp.is_closed_by_peer() {
+        sleep(CLOSE_CHECK).await;
+    }
+    let mut produced = waiting.iter().take_while(|frame| frame.is_produce());
+    produced.all(Frame::expects_response).then(|| io::ErrorKind::ConnectionReset.into())
 }
 
 /// Stores the remaining requests with `acks=0` of a client that cannot be answered: it will not resend them.

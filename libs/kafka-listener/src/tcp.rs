@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 #[derive(Clone)]
@@ -20,6 +21,12 @@ impl SharedTcp {
     /// Unlike a read, it does not have to get past the buffered data.
     pub(crate) fn check_connected(&self) -> Result<()> {
         self.0.borrow().peer_addr().map(drop)
+    }
+
+    /// Whether the peer's FIN or reset has arrived, even after data that is still unread.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        let ready = self.0.borrow().ready(Interest::READABLE).now_or_never();
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 }
 

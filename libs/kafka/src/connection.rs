@@ -73,7 +73,7 @@ impl Connection {
     }
 
     /// Handles the first of the waiting `frames`, given without length prefixes. Consecutive Produce requests
-    /// are handled together. After dropping this future, drop the connection.
+    /// are handled together. After dropping this future, pass only requests that expect no response.
     ///
     /// # Errors
     /// If the connection must be closed.
