@@ -2,13 +2,15 @@
 //!
 //! A stream is due when enough was written after its snapshot. It is then compacted through its last version
 //! of that moment, but after a delay, so that readers near the end still see every record. The delay runs
-//! on the monotonic clock.
+//! on the monotonic clock. Records from before the gateway's start go by their measured ages, so that
+//! restarts do not postpone their compaction.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use client::RecordRun;
 use client::snapshot::{self, Compaction};
+use client::{PullFrom, RecordRun};
+use common::ages::VersionAges;
 use common::record::Op;
 use common::{Offset, StreamId, Time, Version};
 
@@ -55,12 +57,22 @@ struct Progress {
     /// End offset, size and last version of the newest snapshot known.
     snapshot: (Offset, u64, Version),
     dirty_since: Option<Time>,
+    backlog: Backlog,
     due: Option<(Version, Time)>,
     /// Each doubles the delay: a failed attempt's chunks take space until the next success.
     failures: u32,
     /// The last version of an idle snapshot, and how often it was searched for tombstones.
     sweeps: (Version, u32),
     sweep_after: Time,
+}
+
+/// The records that the gateway found uncompacted at its start.
+#[derive(Default)]
+enum Backlog {
+    #[default]
+    Unknown,
+    Since(Version),
+    None,
 }
 
 impl Gateway {
@@ -91,8 +103,9 @@ impl Gateway {
                 rule.compaction.tombstones_through = ages.older_than(rule.tombstone_retention);
                 rule.compaction.expired_through =
                     rule.retention.map_or(Version::ZERO, |age| ages.older_than(age));
-                if let Err(error) =
-                    self.compact_if_due(range, rule, streams.entry(stream).or_default()).await
+                if let Err(error) = self
+                    .compact_if_due(range, rule, &ages, streams.entry(stream).or_default())
+                    .await
                 {
                     tracing::warn!(code = "compaction_failed", %stream, "{error}");
                 }
@@ -104,10 +117,15 @@ impl Gateway {
         &self,
         range: &Range,
         mut rule: Rule,
+        ages: &VersionAges,
         progress: &mut Progress,
     ) -> Result<()> {
         let stream = range.state.stream;
-        let due = progress.poll(self.runtime.now(), range, &rule);
+        if matches!(progress.backlog, Backlog::Unknown) {
+            // After an error, the delay from now on still applies.
+            progress.backlog = self.find_backlog(range).await.unwrap_or(Backlog::None);
+        }
+        let due = progress.poll(self.runtime.now(), range, &rule, ages);
         rule.compaction.rewrites =
             due.is_none() && self.has_expired_tombstones(range, &rule, progress).await?;
         let Some(through) = due.or(rule.compaction.rewrites.then_some(Version::ZERO)) else {
@@ -130,6 +148,19 @@ impl Gateway {
             progress.snapshot = (snapshot.end_offset, snapshot.bytes, snapshot.through);
         }
         Ok(())
+    }
+
+    async fn find_backlog(&self, range: &Range) -> Result<Backlog> {
+        let compacted = range.snapshot.as_ref().map_or(Version::ZERO, |snapshot| snapshot.through);
+        let after = compacted.max(range.state.trimmed_through);
+        let last = self.config.ages.older_than(Duration::ZERO).min(range.state.last_version);
+        if last <= after {
+            return Ok(Backlog::None);
+        }
+        let from = PullFrom::after(vec![range.state.stream], after).bytes_max(1);
+        let pulled = self.store.within_timeout(self.session.reader(from).await?.next(last)).await?;
+        let first = pulled.batches.first().filter(|batch| batch.version <= last);
+        Ok(first.map_or(Backlog::None, |batch| Backlog::Since(batch.version)))
     }
 
     /// Tombstones expire without further writes, too.
@@ -212,10 +243,16 @@ impl Gateway {
 
 impl Progress {
     /// The version to compact through now, if any.
-    fn poll(&mut self, now: Time, range: &Range, rule: &Rule) -> Option<Version> {
+    fn poll(
+        &mut self,
+        now: Time,
+        range: &Range,
+        rule: &Rule,
+        ages: &VersionAges,
+    ) -> Option<Version> {
         let seen = range.snapshot.as_ref().map(|of| (of.end_offset, of.bytes, of.through));
         self.snapshot = self.snapshot.max(seen.unwrap_or_default());
-        let (state, (compacted_end, clean_bytes, _)) = (&range.state, self.snapshot);
+        let (state, (compacted_end, clean_bytes, compacted)) = (&range.state, self.snapshot);
         if range.end <= compacted_end.max(state.first_offset) {
             (self.due, self.dirty_since) = (None, None);
             return None;
@@ -223,6 +260,14 @@ impl Progress {
         let dirty_bytes = snapshot::bytes_from(state, compacted_end) as f64;
         let is_large = dirty_bytes >= rule.bytes_min as f64
             && dirty_bytes >= rule.dirty_ratio * (dirty_bytes + clean_bytes as f64);
+        if let Backlog::Since(first) = self.backlog
+            && first > compacted
+            && ages.age_of(first)
+                > if is_large { rule.delay } else { rule.lag_max.saturating_add(rule.delay) }
+        {
+            self.backlog = Backlog::None;
+            return Some(ages.older_than(rule.delay));
+        }
         if is_large || now.since(*self.dirty_since.get_or_insert(now)) >= rule.lag_max {
             self.due.get_or_insert((state.last_version, now));
         }

@@ -40,7 +40,7 @@ impl Gateway {
     }
 
     /// The state is at version zero until it is loaded, which would look like a rollback of all versions.
-    fn observe_age(&self, ages: &mut VersionAges) {
+    pub(crate) fn observe_age(&self, ages: &mut VersionAges) {
         let through = self.store.state().through;
         if through > Version::ZERO {
             ages.observe(self.runtime.now(), through);

@@ -1,13 +1,14 @@
 //! The coordinator aborts transactions that time out, and finishes commits that were interrupted.
 //!
-//! A timeout counts on the monotonic clock from when a gateway first sees the transaction, so no clock jump
-//! ends one early.
+//! A timeout counts on the monotonic clock from when a gateway first sees the transaction, less its measured
+//! age at that time. So no clock jump ends one early, and a restart does not start it again.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use common::Time;
+use common::ages::VersionAges;
+use common::{Time, Version};
 use futures_util::future::join_all;
 
 use super::end::Epoch;
@@ -24,10 +25,12 @@ type Deadlines = BTreeMap<(String, u64), Time>;
 impl Gateway {
     pub(crate) async fn run_transaction_timers(self: Rc<Self>) {
         let mut deadlines = Deadlines::new();
+        let mut ages = self.config.ages.clone();
         loop {
             self.runtime.sleep(self.config.tick * PERIOD_TICKS).await;
             self.resume_commits();
-            deadlines = self.deadlines(&deadlines);
+            self.observe_age(&mut ages);
+            deadlines = self.deadlines(&deadlines, &ages);
             let now = self.runtime.now();
             let due = deadlines
                 .iter()
@@ -47,14 +50,15 @@ impl Gateway {
         }
     }
 
-    fn deadlines(&self, known: &Deadlines) -> Deadlines {
+    fn deadlines(&self, known: &Deadlines, ages: &VersionAges) -> Deadlines {
         let (state, now) = (self.store.state(), self.runtime.now());
         let ongoing =
             state.unfinished_transactions().filter(|(_, row)| row.status == Status::Ongoing);
         let deadlines = ongoing.map(|(id, row)| {
             let (key, timeout) =
                 ((id.clone(), row.begun), Duration::from_millis(row.timeout_ms.into()));
-            let deadline = known.get(&key).copied().unwrap_or_else(|| now.plus(timeout));
+            let left = timeout.saturating_sub(ages.age_of(Version(row.begun)));
+            let deadline = known.get(&key).copied().unwrap_or_else(|| now.plus(left));
             (key, deadline)
         });
         deadlines.collect()
