@@ -28,6 +28,19 @@ pub fn examples_binary() -> &'static Path {
     BINARY.get_or_init(|| given_or_built("MILLRACE_EXAMPLES_BINARY", "millrace-examples"))
 }
 
+/// The `millrace-sql` binary: the one beside a prebuilt node, if there is one.
+///
+/// # Panics
+/// When it can't be built.
+pub fn sql_binary() -> &'static Path {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| {
+        let node = env::var_os(BINARY_VARIABLE).map(PathBuf::from);
+        let beside = node.map(|node| node.with_file_name("millrace-sql"));
+        beside.filter(|path| path.exists()).unwrap_or_else(|| build("millrace-sql"))
+    })
+}
+
 fn given_or_built(variable: &str, package: &str) -> PathBuf {
     env::var_os(variable).map_or_else(|| build(package), PathBuf::from)
 }

@@ -37,7 +37,7 @@ mod servers;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-pub use binary::{binary, examples_binary};
+pub use binary::{binary, examples_binary, sql_binary};
 pub use child::{Ended, millrace, millrace_with_stdin};
 pub use cluster::{Cluster, Roles, Site};
 pub use cutter::{Cutter, Harm};

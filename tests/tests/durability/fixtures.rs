@@ -1,21 +1,26 @@
 //! Data directories of earlier releases, stored in `tests/data/upgrade`, open with all their contents.
 
+mod encodings;
+mod tables;
+
 use std::env;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use tests::{binary, millrace};
+use tests::{Node, binary, copy, millrace};
 
-use crate::durability::deployment::{Deployment, Stop};
+use crate::durability::deployment::{Deployment, Stop, remove};
 use crate::durability::layout::Layout;
 use crate::durability::model::{ALL, BULK, Model};
 use crate::durability::template::Template;
 
+const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data");
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/upgrade");
+pub(crate) const NODE_DIRECTORY: &str = "node";
 pub(crate) const EXPECTED_FILE: &str = "expected.json";
 
 #[derive(Serialize, Deserialize)]
@@ -27,12 +32,7 @@ struct Expected {
 
 #[test]
 fn every_stored_directory_opens_and_takes_appends() {
-    let mut archives: Vec<_> =
-        fs::read_dir(FOLDER).unwrap().map(|entry| entry.unwrap().path()).collect();
-    archives.sort();
-    assert!(!archives.is_empty(), "no fixtures in {FOLDER}");
-    for archive in archives {
-        println!("{}", archive.display());
+    for archive in archives(Path::new(FOLDER)) {
         let (nodes, model) = &mut unpack(&archive);
         nodes.verify();
         for stop in [Stop::Kill, Stop::Clean] {
@@ -74,7 +74,7 @@ fn idempotency_ids_without_an_owner_still_deduplicate() {
 #[test]
 #[ignore = "writes to tests/data; run by scripts/upgrade-fixture"]
 fn create() {
-    let name = env::var("MILLRACE_FIXTURE").expect("MILLRACE_FIXTURE names the fixtures");
+    let name = new_name();
     let kinds = [(1, Stop::Clean), (1, Stop::Kill), (2, Stop::Kill), (3, Stop::Clean)];
     let prepared = kinds.map(|(replicas, stop)| {
         let Template { model, data, .. } = Template::prepare(binary(), replicas, stop);
@@ -91,6 +91,39 @@ fn create() {
         pack(data.path(), &archive);
         unpack(&archive);
     }
+}
+
+/// Kills a single node, and stores its directory and `files` in `tests/data/KIND`.
+pub(crate) fn store_node(node: &mut Node, kind: &str, files: &[(&str, &[u8])]) {
+    node.kill();
+    let data = tempfile::tempdir().unwrap();
+    let directory = data.path().join(NODE_DIRECTORY);
+    copy(node.directory(), &directory);
+    for recreated in ["tls", "address"] {
+        remove(&directory.join(recreated));
+    }
+    for (name, content) in files {
+        fs::write(data.path().join(name), content).unwrap();
+    }
+    pack(data.path(), &Path::new(DATA).join(format!("{kind}/{}.tar.zst", new_name())));
+}
+
+/// Unpacks each fixture of [`store_node`].
+pub(crate) fn stored_nodes(kind: &str) -> impl Iterator<Item = TempDir> {
+    archives(&Path::new(DATA).join(kind)).map(|archive| extract(&archive))
+}
+
+#[expect(clippy::print_stdout, reason = "names the fixture of a failed test")]
+fn archives(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let mut paths =
+        Vec::from_iter(fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
+    paths.sort();
+    assert!(!paths.is_empty(), "no fixtures in {}", folder.display());
+    paths.into_iter().inspect(|path| println!("{}", path.display()))
+}
+
+fn new_name() -> String {
+    env::var("MILLRACE_FIXTURE").expect("MILLRACE_FIXTURE names the fixtures")
 }
 
 pub(crate) fn pack(directory: &Path, archive: &Path) {

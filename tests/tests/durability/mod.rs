@@ -16,7 +16,7 @@
 mod archive;
 mod damage;
 mod deployment;
-mod fixtures;
+pub(crate) mod fixtures;
 mod history;
 mod kafka_load;
 mod layout;

@@ -12,6 +12,8 @@ use serde_json::value::RawValue;
 use tempfile::TempDir;
 use tests::{Ended, Node, SMALL_FILES, run};
 
+use crate::durability::fixtures::NODE_DIRECTORY;
+
 pub(crate) const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/wal2json");
 
 /// The JSON text of each column.
@@ -37,6 +39,11 @@ impl Harness {
     pub(crate) fn with_options(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         Self { node: Node::start(&directory.path().join("node"), options), directory }
+    }
+
+    /// Starts on the data of a fixture.
+    pub(crate) fn open(directory: TempDir) -> Self {
+        Self { node: Node::start(&directory.path().join(NODE_DIRECTORY), SMALL_FILES), directory }
     }
 
     pub(crate) fn with_client<T>(&self, act: impl AsyncFnOnce(&Client) -> T) -> T {

@@ -146,7 +146,18 @@ fn a_file_that_was_left_out_is_refused_after_any_number_of_others() {
 #[test]
 fn input_that_precedes_a_compacted_history_is_refused_and_later_input_is_not() {
     let harness = Harness::start();
-    let files = Vec::from_iter((1..=31).map(|n| harness.file(&format!("{n}.jsonl"), capture([n]))));
+    let files = numbered_files(&harness);
+    compact_history(&harness, &files);
+    assert_refused(harness.ingest("s", &files[1..]), 1, "no longer knows");
+    assert_committed(harness.ingest("s", &files[11..]), 1);
+}
+
+pub(super) fn numbered_files(harness: &Harness) -> Vec<String> {
+    Vec::from_iter((1..=31).map(|n| harness.file(&format!("{n}.jsonl"), capture([n]))))
+}
+
+/// Ingests all but the second file and the last as the source `s`, whose history is then compacted.
+pub(super) fn compact_history(harness: &Harness, files: &[String]) {
     assert_committed(harness.ingest("s", &[&files[..1], &files[2..20]].concat()), 19);
     let history = harness.with_client(async |client| {
         let history = client.find_stream("ingest/s/__history").await.unwrap().unwrap();
@@ -168,8 +179,6 @@ fn input_that_precedes_a_compacted_history_is_refused_and_later_input_is_not() {
         .with_client(async |client| client.describe_streams(vec![history]).await.unwrap()[0]);
     // The summary, what fits this node's transactions, and the new files.
     assert_eq!(state.next_offset.0 - state.first_offset.0, 1 + 2500 + 10);
-    assert_refused(harness.ingest("s", &files[1..]), 1, "no longer knows");
-    assert_committed(harness.ingest("s", &files[11..]), 1);
 }
 
 #[test]

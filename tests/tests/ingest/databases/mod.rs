@@ -31,6 +31,7 @@ macro_rules! shared_tests {
 
 mod consumer;
 mod drain;
+mod fixtures;
 mod kills;
 mod migrations;
 mod mysql;
