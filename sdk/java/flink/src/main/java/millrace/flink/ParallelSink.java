@@ -48,9 +48,8 @@ record ParallelSink(Configuration options, MutationEncoder encoder, Schema schem
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
                 OperatorIds.assign(encoder, rows.getTransformation());
-                Retractions.enable(rows.getTransformation());
-                var sink =
-                        rows.sinkTo(ParallelSink.this).name("Millrace " + name).uid("millrace-writer-" + name)
+                var sink = Retractions.enable(rows).sinkTo(ParallelSink.this)
+                        .name("Millrace " + name).uid("millrace-writer-" + name)
                         .setParallelism(getParallelism().orElse(rows.getParallelism()));
                 // Otherwise a rescaled job would chain differently, which changes the ids of its operators.
                 return getParallelism().isPresent() ? sink.disableChaining() : sink;

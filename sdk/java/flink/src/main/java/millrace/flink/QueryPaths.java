@@ -53,7 +53,7 @@ final class QueryPaths {
     private static Lineage after(Transformation<?> step, Lineage input) {
         String text = describe(step);
         if (step instanceof UnionTransformation || step instanceof PartitionTransformation
-                || INCIDENTAL.matcher(text).lookingAt()) {
+                || Retractions.isSideOutput(step) || INCIDENTAL.matcher(text).lookingAt()) {
             return new Lineage(input.rows(), fields(step), input.columns());
         }
         if (OperatorIds.isKeyed(step)) {

@@ -1,19 +1,24 @@
 package millrace.flink;
 
 import java.lang.reflect.Field;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import org.apache.flink.api.common.functions.FilterFunction;
+import org.apache.flink.api.common.typeinfo.TypeInformation;
 import org.apache.flink.api.dag.Transformation;
+import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.operators.SimpleOperatorFactory;
+import org.apache.flink.streaming.api.operators.StreamOperatorFactory;
 import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.streaming.api.transformations.PartitionTransformation;
-import org.apache.flink.streaming.api.transformations.TwoInputTransformation;
+import org.apache.flink.streaming.api.transformations.SideOutputTransformation;
 import org.apache.flink.streaming.api.transformations.UnionTransformation;
 import org.apache.flink.table.data.RowData;
+import org.apache.flink.util.OutputTag;
 
 /**
  * Gives the joins and filters before a sink the old row of each update. Flink's planner omits it for an
@@ -22,8 +27,12 @@ import org.apache.flink.table.data.RowData;
  * <p>It sets private fields of the planned operators, which keeps the job's graph. A sink that asked for all
  * changelog kinds would change the ids of operators in savepoints. Flink 2.2 would also omit its upsert
  * materializer, which a target needs if its key is not the query's.
+ *
+ * <p>The added rows travel on side outputs, because an operator may have consumers that a sink cannot see.
+ * A temporal join, for example, would take an old row of its versioned table as the deletion of a version.
  */
 final class Retractions {
+    private static final String TAG_PREFIX = "millrace-retractions-";
     private static final Pattern REJECTS_ROWS =
             Pattern.compile("(?s)(Lookup|Temporal|Multi)?Join\\(|\\w*Correlate|\\w*Calc\\(.*, where=");
     private static final Pattern FORWARDS_ROWS = Pattern.compile("\\w*Calc\\(|ConstraintEnforcer"
@@ -32,64 +41,86 @@ final class Retractions {
 
     private Retractions() {}
 
-    static void enable(Transformation<?> sinkInput) {
+    /** Returns the rows that the sink must read. */
+    static DataStream<RowData> enable(DataStream<RowData> rows) {
         try {
-            visit(sinkInput, false);
-            for (var step : sinkInput.getTransitivePredecessors()) {
-                if (isTemporalJoin(step) && step instanceof TwoInputTransformation<?, ?, ?> join
-                        && join.getOperatorFactory() instanceof SimpleOperatorFactory<?> planned
-                        && isPlannedAsUpserts(join.getInput2(), false)) {
-                    field(join, "operatorFactory").orElseThrow()
-                            .set(join, new TemporalJoinFactory<>(planned));
-                }
-            }
+            var last = rows.getTransformation();
+            return visit(last, false).map(tag -> new SideOutputTransformation<>(last, tag))
+                    .map(side -> new DataStream<>(rows.getExecutionEnvironment(), side)).orElse(rows);
         } catch (IllegalAccessException error) {
             throw new IllegalStateException("cannot enable retractions in this release of Flink", error);
         }
     }
 
-    private static void visit(Transformation<?> step, boolean needsOldRows) throws IllegalAccessException {
-        String text = QueryPaths.describe(step);
-        boolean rejectsRows = REJECTS_ROWS.matcher(text).lookingAt();
-        if (rejectsRows || FORWARDS_ROWS.matcher(text).lookingAt()
-                || step instanceof PartitionTransformation || step instanceof UnionTransformation) {
-            for (var input : isTemporalJoin(step) ? step.getInputs().subList(0, 1) : step.getInputs()) {
-                visit(input, needsOldRows || rejectsRows);
-            }
-        } else if (needsOldRows && step instanceof OneInputTransformation<?, ?> one
-                && one.getOperatorFactory() instanceof SimpleOperatorFactory<?> factory) {
-            emitOldRows(factory.getOperator(), text);
-        }
+    static boolean isSideOutput(Transformation<?> step) {
+        return step instanceof SideOutputTransformation<?> side
+                && side.getOutputTag().getId().startsWith(TAG_PREFIX);
     }
 
-    private static void emitOldRows(Object operator, String text) throws IllegalAccessException {
+    /** Returns the side output that the step's consumer must read, if any. */
+    private static Optional<OutputTag<RowData>> visit(Transformation<?> step, boolean needsOldRows)
+            throws IllegalAccessException {
+        if (step instanceof PartitionTransformation || isSideOutput(step)) {
+            return visit(step.getInputs().get(0), needsOldRows);
+        }
+        String text = QueryPaths.describe(step);
+        boolean rejectsRows = REJECTS_ROWS.matcher(text).lookingAt();
+        boolean addsOldRows = false;
+        if (rejectsRows || FORWARDS_ROWS.matcher(text).lookingAt() || step instanceof UnionTransformation) {
+            int inputs = text.startsWith("TemporalJoin") ? 1 : step.getInputs().size();
+            for (int index = 0; index < inputs; index++) {
+                var input = step.getInputs().get(index);
+                var tag = visit(input, needsOldRows || rejectsRows);
+                if (tag.isPresent() && !isSideOutput(input)) {
+                    setInput(step, index, new SideOutputTransformation<>(input, tag.get()));
+                }
+                // A regular join or a union keeps one output: another input may have planned old rows.
+                addsOldRows = tag.isPresent() && inputs == 1 && !(step instanceof UnionTransformation);
+            }
+        } else if (needsOldRows && step instanceof OneInputTransformation<?, ?> one) {
+            addsOldRows = RetractingFactory.isWrapped(one.getOperatorFactory())
+                    || one.getOperatorFactory() instanceof SimpleOperatorFactory<?> factory
+                    && emitOldRows(factory.getOperator(), text);
+        }
+        return addsOldRows ? Optional.of(addSideOutput(step)) : Optional.empty();
+    }
+
+    /** Returns whether that changed the operator. */
+    private static boolean emitOldRows(Object operator, String text) throws IllegalAccessException {
         // The second name is that of mini-batch operators.
         var function = field(operator, "userFunction").or(() -> field(operator, "function"));
         if (text.startsWith("DropUpdateBefore")) {
             function.orElseThrow().set(operator, new KeepAll());
-            return;
+            return true;
         }
         // Aggregates, ranks, deduplications and changelog normalizers have this flag.
         Object producer = function.isPresent() ? function.get().get(operator) : operator;
         var flag = field(producer, "generateUpdateBefore");
-        if (flag.isPresent()) {
-            flag.get().setBoolean(producer, true);
+        if (flag.isEmpty() || flag.get().getBoolean(producer)) {
+            return false;
         }
+        flag.get().setBoolean(producer, true);
+        return true;
     }
 
-    private static boolean isTemporalJoin(Transformation<?> step) {
-        return QueryPaths.describe(step).startsWith("TemporalJoin");
+    @SuppressWarnings("unchecked")
+    private static OutputTag<RowData> addSideOutput(Transformation<?> step) throws IllegalAccessException {
+        var tag = new OutputTag<>(TAG_PREFIX + step.getId(), (TypeInformation<RowData>) step.getOutputType());
+        var factory = field(step, "operatorFactory").orElseThrow();
+        factory.set(step, RetractingFactory.wrap((StreamOperatorFactory<?>) factory.get(step), tag));
+        return tag;
     }
 
-    /** The planner gives a versioned table old rows only if a filter needs them. */
-    private static boolean isPlannedAsUpserts(Transformation<?> step, boolean isFiltered) {
-        String text = QueryPaths.describe(step);
-        if (OperatorIds.isKeyed(step)) {
-            return !isFiltered;
+    private static void setInput(Transformation<?> step, int index, Transformation<?> input)
+            throws IllegalAccessException {
+        var single = field(step, "input").or(() -> field(step, "input" + (index + 1)));
+        if (single.isPresent()) {
+            single.get().set(step, input);
+            return;
         }
-        boolean rejectsRows = isFiltered || REJECTS_ROWS.matcher(text).lookingAt();
-        return text.startsWith("DropUpdateBefore")
-                || step.getInputs().size() == 1 && isPlannedAsUpserts(step.getInputs().get(0), rejectsRows);
+        var inputs = new ArrayList<>(step.getInputs());
+        inputs.set(index, input);
+        field(step, "inputs").orElseThrow().set(step, inputs);
     }
 
     /** The object's class and its superclasses. */

@@ -43,10 +43,10 @@ record SqlSink(
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
                 OperatorIds.assign(encoder, rows.getTransformation());
-                Retractions.enable(rows.getTransformation());
                 // One task keeps each key's changes in order. It is never chained to the query, because the
                 // query's operator ids would then change with its parallelism.
-                var mutations = rows.map(encode).name("Encode").forceNonParallel().startNewChain();
+                var mutations = Retractions.enable(rows).map(encode).name("Encode")
+                        .forceNonParallel().startNewChain();
                 return MillraceSink.write(mutations, options);
             }
         };

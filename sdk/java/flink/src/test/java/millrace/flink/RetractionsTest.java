@@ -14,11 +14,13 @@ class RetractionsTest extends SqlTestBase {
     private static final String OVER_LIMIT = " d JOIN limits l ON d.k = l.k WHERE d.n > l.n";
     private static final String SUMS = "(SELECT k, SUM(n) n FROM debts GROUP BY k)";
     private static final String TIMED = "(SELECT *, PROCTIME() p FROM debts)";
+    private static final String AS_OF =
+            "SELECT a.k, b.n FROM timed a JOIN timed FOR SYSTEM_TIME AS OF a.t b ON a.k - 1 = b.k";
 
     @BeforeEach
     void createTables() {
         var flink = catalog();
-        for (String name : List.of("debts", "limits", "target")) {
+        for (String name : List.of("debts", "limits", "target", "below")) {
             flink.executeSql("DROP TABLE IF EXISTS " + name);
             create(flink, name);
         }
@@ -43,6 +45,13 @@ class RetractionsTest extends SqlTestBase {
     })
     void anUpdateTakesARowOutOfTheResult(String from) throws Exception {
         payAndBorrow("target", start(catalog(), "target SELECT d.k, d.n FROM " + from));
+    }
+
+    @Test
+    void aParallelSinkRetractsAfterALookup() throws Exception {
+        payAndBorrow("target", start(catalog(), "target /*+ OPTIONS('sink.parallelism' = '3') */ "
+                + "SELECT d.k, d.n FROM " + TIMED
+                + " d JOIN limits FOR SYSTEM_TIME AS OF p l ON d.k = l.k AND d.n > l.n"));
     }
 
     @Test
@@ -98,19 +107,41 @@ class RetractionsTest extends SqlTestBase {
 
     @Test
     void aTemporalJoinKeepsTheVersionsOfASharedScan() throws Exception {
+        runBesideAJoin("target " + AS_OF, true);
+        assertEquals("2=150", rows("target"));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void anotherConnectorsTemporalJoinKeepsItsVersions(boolean isFirst) throws Exception {
+        runBesideAJoin("recorded " + AS_OF, isFirst);
+        assertEquals(List.of("+I 2=150"), RecordingSink.CHANGES);
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void anotherConnectorsSinkGetsNoOldRows(boolean isFirst) throws Exception {
+        runBesideAJoin("recorded SELECT k, n FROM timed", isFirst);
+        assertEquals(List.of("+I 1=150", "+I 2=0", "+U 1=150", "+U 1=170", "+U 2=160"),
+                RecordingSink.CHANGES.stream().sorted().toList());
+    }
+
+    /** Runs the insert in one job with a join that needs the old rows of the table "timed". */
+    private static void runBesideAJoin(String insert, boolean isFirst) throws Exception {
         write("debts", 150, 160);
         client.transact(put("debts", 1, 170).build());
+        RecordingSink.CHANGES.clear();
         var flink = catalog();
         flink.executeSql("""
                 CREATE TEMPORARY TABLE timed (t AS TO_TIMESTAMP_LTZ(n, 3),
                     WATERMARK FOR t AS t - INTERVAL '1' DAY) WITH ('scan.bounded' = 'true') LIKE debts""");
-        create(flink, "below");
-        start(flink,
-                "target SELECT a.k, b.n FROM timed a JOIN timed FOR SYSTEM_TIME AS OF a.t b ON a.k - 1 = b.k",
-                "below SELECT a.k, a.n FROM timed a JOIN timed b ON a.k = b.k AND a.n + b.n <= 320")
-                .getJobExecutionResult().get();
+        flink.executeSql("""
+                CREATE TEMPORARY TABLE recorded (k INT PRIMARY KEY NOT ENFORCED, n INT)
+                WITH ('connector' = 'recording')""");
+        String join = "below SELECT a.k, a.n FROM timed a JOIN timed b ON a.k = b.k AND a.n + b.n <= 320";
+        var job = isFirst ? start(flink, insert, join) : start(flink, join, insert);
+        job.getJobExecutionResult().get();
         assertEquals("2=160", rows("below"));
-        assertEquals("2=150", rows("target"));
     }
 
     private static void payAndBorrow(String target, JobClient job) throws Exception {
