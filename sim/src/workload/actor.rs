@@ -217,6 +217,11 @@ impl Actor {
             }
         }
         for output in &out {
+            if let (Output::Send { message, .. }, Some(writer)) = (output, &self.writer)
+                && let Some(txn) = writer.given_up.find_in(message)
+            {
+                self.io.broken(format!("{txn:?} was sent after its caller had given up"));
+            }
             if let Output::Send { message: Message::ReadVersionRequest(asked), .. } = output {
                 self.io.observe(Observation::AskedReadVersion { number: asked.request.0 });
             }

@@ -17,6 +17,7 @@ mod deletion;
 mod enforcer;
 mod expiry;
 mod filtered_reader;
+mod given_up;
 mod plan;
 mod writer;
 
@@ -220,6 +221,11 @@ impl Shared {
     /// include those in `scripts/verify`, keep their histories.
     pub(crate) const fn has_batches_and_jobs(&self) -> bool {
         self.seed % 3 == 2
+    }
+
+    /// Whether writers give up on commits. The single seeds in `scripts/verify` keep their histories.
+    const fn has_impatient_callers(&self) -> bool {
+        self.seed % 8 == 6
     }
 
     /// The protocol of a client's connection. In half of the seeds some lead to the first release, as during

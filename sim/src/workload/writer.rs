@@ -11,6 +11,7 @@ use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 use super::actor::{Caller, Io};
 use super::deletion::{Deleting, Reader};
 use super::enforcer::Keeping;
+use super::given_up::GivenUp;
 use super::plan::{
     Naming, Plan, Span, Write, balance_of, balance_value, event_value, list_of, list_value,
 };
@@ -86,6 +87,7 @@ pub(super) struct Writer {
     pub(super) reader: Option<Reader>,
     /// For enforcing retention.
     pub(super) ages: VersionAges,
+    pub(super) given_up: GivenUp,
 }
 
 impl Writer {
@@ -99,6 +101,7 @@ impl Writer {
         if !has_streams {
             return self.find_streams(cx, io);
         }
+        self.give_up(cx, io);
         self.resubmit(cx, io);
         if is_stopping {
             self.waiting.clear();
@@ -119,6 +122,20 @@ impl Writer {
         let call = io.call(Caller::Writer);
         self.doing.insert(call, doing);
         call
+    }
+
+    /// The calls stay open, so the other oracles check their outcomes.
+    fn give_up(&mut self, cx: &Cx<'_>, io: &mut Io) {
+        if !io.shared.borrow().has_impatient_callers() {
+            return;
+        }
+        for (call, doing) in &self.doing {
+            if let Doing::Commit(txn) | Doing::Ordered(_, txn) = doing
+                && self.given_up.draw(*txn, cx.now)
+            {
+                io.session.give_up(*call);
+            }
+        }
     }
 
     fn find_streams(&mut self, cx: &mut Cx<'_>, io: &mut Io) {
@@ -294,6 +311,7 @@ impl Writer {
     fn submit(&mut self, cx: &mut Cx<'_>, io: &mut Io, plan: Plan) {
         io.observe(Observation::Submitted(Box::new(plan.submission())));
         io.shared.borrow_mut().expiry.submit(plan.txn);
+        self.given_up.forget(plan.txn);
         let call = self.start(io, Doing::Commit(plan.txn));
         io.session.commit(cx, call, plan.transaction());
         if matches!(plan.naming, Naming::Application(_)) {
