@@ -16,7 +16,7 @@ use core::task::{Context, Poll};
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
-use common::internal::{NewStream, Selector};
+use common::internal::{Feature, NewStream, Selector};
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
@@ -209,19 +209,16 @@ impl SessionHandle {
         self.with(|session, _| read(session.known_catalog())).await
     }
 
-    /// Whether every connected node serves subscriptions by prefix.
+    /// Whether the cluster serves subscriptions by prefix.
     #[doc(hidden)]
     pub async fn serves_prefixes(&self) -> Result<bool, Error> {
-        self.with(|session, _| session.all_speak(common::wire::PREFIX_PROTOCOL)).await
+        self.with(|session, _| session.feature_level().has(Feature::PrefixSubscriptions)).await
     }
 
-    /// Fails unless every connected node has the protocol that a feature needs.
+    /// Fails unless the cluster's feature level has `feature`.
     #[doc(hidden)]
-    pub async fn require_protocol(&self, protocol: u16, feature: &str) -> Result<(), Error> {
-        if self.with(move |session, _| session.all_speak(protocol)).await? {
-            return Ok(());
-        }
-        Err(Error::new(Code::Unsupported, format!("{feature} needs an upgrade of all nodes")))
+    pub async fn require(&self, feature: Feature) -> Result<(), Error> {
+        Ok(self.with(|session, _| session.feature_level()).await?.require(feature)?)
     }
 
     /// Tells this cluster's log from those of others: the commit time of the catalog's first record, which a
@@ -302,7 +299,7 @@ impl SessionHandle {
     /// Creates a stream together with its schema.
     #[doc(hidden)]
     pub async fn create_with_schema(&self, new: NewStream) -> Result<StreamId, Error> {
-        self.require_protocol(common::wire::SCHEMA_PROTOCOL, "a schema").await?;
+        self.require(Feature::Schemas).await?;
         let response = self.request(move |session, cx, call| session.create_new(cx, call, new));
         expect_response!(response.await?, Response::Created)
     }

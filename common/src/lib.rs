@@ -70,6 +70,12 @@ pub use util::prng::Prng;
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::cluster::feature::{Feature, FeatureLevel};
+    pub use crate::cluster::joined::{DEPARTED_KEPT, is_forgotten_among};
+    pub use crate::cluster::record::{
+        ClusterId, ClusterRecord, FileNode, NodeProfile, Setting, Settings, register_copy,
+        restore_settings,
+    };
     pub use crate::data::catalog::new_stream::{NewStream, creates_typed, skipping_ids, skips_ids};
     pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
     pub use crate::data::catalog::replica::CatalogReplica;

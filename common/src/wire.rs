@@ -29,9 +29,9 @@ use crate::message::Message;
 use crate::{Code, Endpoint, Epoch, Incarnation, NodeId, Payload, Peer, Refusal, Role};
 
 /// The highest protocol version of this build; the major number is in the ALPN.
-pub const PROTOCOL: u16 = 16;
+pub const PROTOCOL: u16 = 17;
 /// The highest version that a client announces.
-pub const CLIENT_PROTOCOL: u16 = 16;
+pub const CLIENT_PROTOCOL: u16 = 17;
 /// The first version whose peers can read zstd blocks.
 pub const ZSTD_PROTOCOL: u16 = 5;
 /// The first version whose proxies take append batches.
@@ -40,28 +40,12 @@ pub const APPEND_BATCH_PROTOCOL: u16 = 6;
 pub const ROWS_PROTOCOL: u16 = 7;
 /// The first protocol in which replicas can copy a stream with evictions.
 pub const ARCHIVE_PROTOCOL: u16 = 9;
-/// The first version whose nodes serve lookups in the catalog, and whose proxies assign stream ids.
-#[doc(hidden)]
-pub const CATALOG_PROTOCOL: u16 = 10;
-/// The first version whose nodes serve subscriptions by prefix and lookups in the ledger, and copy trims in
-/// pages.
-#[doc(hidden)]
-pub const PREFIX_PROTOCOL: u16 = 11;
 /// The first version whose peers can read blocks of Kafka's batches.
 #[doc(hidden)]
 pub const KAFKA_BATCH_PROTOCOL: u16 = 13;
 /// The first version whose proxies take batches of transactions with ranges.
 #[doc(hidden)]
 pub const COMMIT_BATCH_PROTOCOL: u16 = 14;
-/// The first version whose proxies declare every append.
-#[doc(hidden)]
-pub const STREAM_END_PROTOCOL: u16 = 15;
-/// The first version whose nodes expire rows by their own TTL.
-#[doc(hidden)]
-pub const ROW_TTL_PROTOCOL: u16 = 15;
-/// The first version whose nodes keep and enforce schemas.
-#[doc(hidden)]
-pub const SCHEMA_PROTOCOL: u16 = 16;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.
@@ -104,6 +88,7 @@ impl Message {
 /// Each protocol numbers its message types from a higher start.
 const fn protocol_of(number: u16) -> u16 {
     match number {
+        220.. => 17,
         210.. => 14,
         200.. => 13,
         190.. => 12,

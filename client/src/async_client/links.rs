@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
+use common::internal::is_forgotten_among;
 use common::message::{Hello, NodeAddress};
 use common::transport::{CloseCode, Connection, ConnectionId, QuicEndpoint, Transport};
 use common::wire::{self, CLIENT_PROTOCOL, Envelope, PROTOCOL_MIN, WireError};
@@ -22,7 +23,7 @@ use common::{Backoff, Endpoint, Epoch, Incarnation, Message, NodeId, Peer, Prng,
 
 /// The longest backoff between dials, in ms.
 const DIAL_BACKOFF_MS_MAX: u64 = 2000;
-/// Discovery adds no address once there are this many, including the given ones.
+/// Discovery adds no address once it has this many.
 const ADDRESSES_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -43,6 +44,10 @@ struct Slot {
     server_name: Option<String>,
     state: State,
     backoff: Backoff,
+    /// The last node that a view has listed here. `None` for a given address.
+    node: Option<NodeId>,
+    /// The cluster has forgotten that node, so the slot is not dialed, and can be reused.
+    is_forgotten: bool,
     /// Why the last attempt failed.
     failure: String,
     /// The highest protocol version of the node that was linked last.
@@ -54,7 +59,17 @@ impl Slot {
         let failure = "not tried yet".to_owned();
         let (state, backoff) = (State::Idle(now), Backoff::default());
         let (address, protocol) = (address.to_owned(), PROTOCOL_MIN);
-        Self { address, transport, server_name: None, state, backoff, failure, protocol }
+        Self {
+            address,
+            transport,
+            node: None,
+            is_forgotten: false,
+            server_name: None,
+            state,
+            backoff,
+            failure,
+            protocol,
+        }
     }
 }
 
@@ -103,6 +118,9 @@ impl Links {
 
     /// Adds the addresses of a view. An address whose node is already linked becomes a shadow.
     pub(super) fn learn(&mut self, addresses: &[NodeAddress], now: Instant) {
+        for slot in &mut self.slots {
+            slot.is_forgotten |= slot.node.is_some_and(|node| is_forgotten_among(node, addresses));
+        }
         for NodeAddress { node, address, tls_name, .. } in addresses {
             let (transport, address) = Transport::split(address);
             if self.slots.is_empty() {
@@ -110,28 +128,39 @@ impl Links {
             }
             let server_name = Some(tls_name.clone()).filter(|name| !name.is_empty());
             if let Some(known) = self.slots.iter_mut().find(|slot| slot.address == address) {
+                known.node = known.node.and(Some(*node));
+                known.is_forgotten = false;
                 // A new node may reuse the address of a removed one, with another certificate name.
                 if known.server_name.is_some() {
                     known.server_name = server_name;
                 }
                 continue;
             }
-            if self.slots.len() >= ADDRESSES_MAX {
-                continue;
-            }
             let mut slot = Slot::new(self.transport, address, now);
             slot.server_name = server_name;
+            slot.node = Some(*node);
             if self.by_node.contains_key(node) {
                 slot.state = State::Shadow(*node);
             }
-            self.slots.push(slot);
+            self.add_discovered(slot);
+        }
+    }
+
+    fn add_discovered(&mut self, new: Slot) {
+        let is_free = |slot: &&mut Slot| slot.is_forgotten && matches!(slot.state, State::Idle(_));
+        if let Some(free) = self.slots.iter_mut().find(is_free) {
+            *free = new;
+        } else if self.slots.iter().filter(|slot| slot.node.is_some()).count() < ADDRESSES_MAX {
+            self.slots.push(new);
         }
     }
 
     /// Dials the addresses that are due, and returns the time of the next dial.
     pub(super) fn dial(&mut self, endpoint: &QuicEndpoint, now: Instant) -> Option<Instant> {
         let mut next = None;
-        for (token, slot) in self.slots.iter_mut().enumerate() {
+        for (token, slot) in
+            self.slots.iter_mut().enumerate().filter(|(_, slot)| !slot.is_forgotten)
+        {
             let State::Idle(at) = slot.state else { continue };
             if at <= now {
                 slot.state = State::Dialling;
@@ -323,6 +352,10 @@ mod tests {
         assert_eq!((name(0), name(1)), (None, Some("m")), "the later node is there");
         let many: Vec<_> = (0..1000).map(|n| told(n, &format!("d:{n}"))).collect();
         links.learn(&many, now);
-        assert_eq!(links.slots.len(), ADDRESSES_MAX);
+        assert_eq!(links.slots.len(), 1 + ADDRESSES_MAX);
+        links.learn(&many[990..], now);
+        let dialed = links.slots.iter().filter(|slot| !slot.is_forgotten);
+        assert_eq!(dialed.filter(|slot| slot.node >= Some(NodeId(990))).count(), 10);
+        assert_eq!(links.slots.iter().filter(|slot| !slot.is_forgotten).count(), 11);
     }
 }

@@ -12,10 +12,10 @@
 
 use std::collections::BTreeMap;
 
+use common::internal::{Feature, FeatureLevel};
 use common::message::ClusterView;
 use common::wire::{
-    APPEND_BATCH_PROTOCOL, CATALOG_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL,
-    PREFIX_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
+    APPEND_BATCH_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
 };
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
@@ -278,18 +278,21 @@ impl Cluster {
         self.assigns_ids().then_some(servers)
     }
 
-    /// Whether every connected node serves lookups and assigns stream ids.
+    /// Whether the cluster serves lookups and assigns stream ids.
     pub(super) fn assigns_ids(&self) -> bool {
-        self.links.values().all(|link| link.protocol >= CATALOG_PROTOCOL)
+        self.feature_level().has(Feature::CatalogLookups)
     }
 
-    /// Whether every connected node serves subscriptions by prefix.
+    /// Whether the cluster serves subscriptions by prefix.
     pub(super) fn serves_prefixes(&self) -> bool {
-        self.all_speak(PREFIX_PROTOCOL)
+        self.feature_level().has(Feature::PrefixSubscriptions)
     }
 
-    pub(super) fn all_speak(&self, protocol: u16) -> bool {
-        self.links.values().all(|link| link.protocol >= protocol)
+    /// Views state the levels above 4. A lower one shows only in the protocol of a connection.
+    pub(super) fn feature_level(&self) -> FeatureLevel {
+        let stated = self.view.as_ref().and_then(|view| view.seats.configuration().feature_level());
+        let links = self.links.values().map(|link| FeatureLevel::of_protocol(link.protocol));
+        links.fold(stated.unwrap_or(FeatureLevel::STORED_MIN), FeatureLevel::min)
     }
 
     /// The connected log servers, and how many of them are sure to hold every stream together.

@@ -20,6 +20,8 @@ use rkyv::rancor::{Error, Source};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::extension::{self, Extension, Tag};
+use super::feature::{Feature, FeatureLevel};
+use super::record::ClusterRecord;
 use super::slots::{Placement, Slot, SlotId};
 use crate::{Endpoint, Epoch, NodeId, StreamId};
 
@@ -51,6 +53,12 @@ pub struct Configuration {
     /// No commit is acknowledged on fewer replicas (I20).
     #[rkyv(with = rkyv::with::Skip)]
     pub min_replicas: Option<u8>,
+    #[doc(hidden)]
+    #[rkyv(with = rkyv::with::Skip)]
+    pub record: Option<ClusterRecord>,
+    /// Only above [`FeatureLevel::STORED_MIN`], which a record implies.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub(crate) level: Option<FeatureLevel>,
     /// The fields of later releases.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) unknown: Extension,
@@ -119,8 +127,28 @@ impl Configuration {
         resolver_count: None,
         file_checksum: None,
         min_replicas: None,
+        record: None,
+        level: None,
         unknown: Extension::new(),
     };
+
+    /// `None` until all members have run a release that stores it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn feature_level(&self) -> Option<FeatureLevel> {
+        self.level.or(self.record.as_ref().map(|_| FeatureLevel::STORED_MIN))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.feature_level().is_some_and(|level| level.has(feature))
+    }
+
+    #[doc(hidden)]
+    pub fn raise_feature_level(&mut self, level: FeatureLevel) {
+        self.level = self.level.max((level > FeatureLevel::STORED_MIN).then_some(level));
+    }
 
     /// The minimum in force at this replication: at most the replication, and 1 without the setting.
     #[must_use]
@@ -163,7 +191,9 @@ impl Configuration {
         let prepared = self.change.as_ref().and_then(|change| epoch_of(&change.prepared, slot_id));
         // A replacement node may have been a log server in a slot of its own.
         let rebuilt = [slot_id, SlotId(node.0)].map(|slot_id| epoch_of(&self.rebuilt, slot_id));
-        rebuilt.into_iter().chain([prepared]).flatten().max().unwrap_or_default()
+        let mut assigned = self.record.iter().flat_map(|record| &record.assigned_in);
+        let assigned = assigned.find(|(other, _)| *other == node).map(|(_, epoch)| *epoch);
+        rebuilt.into_iter().chain([prepared, assigned]).flatten().max().unwrap_or_default()
     }
 
     /// Begins a change from `current` to `target` in `epoch`. New slots are prepared from the start.
@@ -219,7 +249,12 @@ impl Configuration {
 
     /// The fields that the frozen encoding skips.
     fn extension(&self) -> Extension {
-        self.unknown.clone().with_number(extension::MIN_REPLICAS, self.min_replicas.map(u32::from))
+        let encode = |record| rkyv::to_bytes::<Error>(record).expect("plain data encodes").to_vec();
+        self.unknown
+            .clone()
+            .with_number(extension::MIN_REPLICAS, self.min_replicas.map(u32::from))
+            .with_number(extension::FEATURE_LEVEL, self.level.map(|level| level.0))
+            .with_data(extension::RECORD, self.record.as_ref().map(encode).map(Bytes::from))
     }
 
     /// Empty input decodes to the default.
@@ -231,8 +266,16 @@ impl Configuration {
             Extension::split(bytes).map_err(|why| Error::new(std::io::Error::other(why)))?;
         let min_replicas = unknown.take_number(extension::MIN_REPLICAS);
         let min_replicas = min_replicas.map(u8::try_from).transpose().map_err(Error::new)?;
-        let configuration =
-            Self { min_replicas, unknown, ..rkyv::from_bytes::<Self, Error>(bytes)? };
+        let level = unknown.take_number(extension::FEATURE_LEVEL).map(FeatureLevel);
+        let record = unknown.take_data(extension::RECORD);
+        let record = record.map(|data| rkyv::from_bytes::<_, Error>(&data)).transpose()?;
+        let configuration = Self {
+            min_replicas,
+            record,
+            level,
+            unknown,
+            ..rkyv::from_bytes::<Self, Error>(bytes)?
+        };
         let mut counts = [configuration.proxy_count, configuration.resolver_count].into_iter();
         let is_valid = counts.all(|count| (1..=ROLE_COUNT_MAX).contains(&count.unwrap_or(1)))
             && min_replicas != Some(0)

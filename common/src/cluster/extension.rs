@@ -30,9 +30,13 @@ pub(crate) struct Tag {
 
 /// [`Configuration::min_replicas`](super::configuration::Configuration::min_replicas).
 pub(crate) const MIN_REPLICAS: Tag = Tag { number: 2, protocol: 4, register_format: 6 };
+/// A feature level above 4. It is required, so that the releases below it refuse the register.
+pub(crate) const FEATURE_LEVEL: Tag = Tag { number: 4, protocol: 17, register_format: 8 };
+/// The cluster record. It is optional, so that 0.4.0 passes it on.
+pub(crate) const RECORD: Tag = Tag { number: HAS_DATA | IS_OPTIONAL | 0x10, ..UNKNOWN };
 /// Optional fields that this release does not know.
 const UNKNOWN: Tag = Tag { number: IS_OPTIONAL, protocol: 11, register_format: 7 };
-const KNOWN: [Tag; 1] = [MIN_REPLICAS];
+const KNOWN: [Tag; 3] = [MIN_REPLICAS, FEATURE_LEVEL, RECORD];
 
 /// The fields by tag.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
@@ -43,14 +47,21 @@ impl Extension {
         Self(BTreeMap::new())
     }
 
-    pub(crate) fn with_number(mut self, tag: Tag, value: Option<u32>) -> Self {
-        self.0
-            .extend(value.map(|value| (tag.number, Bytes::copy_from_slice(&value.to_le_bytes()))));
+    pub(crate) fn with_number(self, tag: Tag, value: Option<u32>) -> Self {
+        self.with_data(tag, value.map(|value| Bytes::copy_from_slice(&value.to_le_bytes())))
+    }
+
+    pub(crate) fn with_data(mut self, tag: Tag, data: Option<Bytes>) -> Self {
+        self.0.extend(data.map(|data| (tag.number, data)));
         self
     }
 
     pub(crate) fn take_number(&mut self, tag: Tag) -> Option<u32> {
-        Some(u32::from_le_bytes(*self.0.remove(&tag.number)?.first_chunk()?))
+        Some(u32::from_le_bytes(*self.take_data(tag)?.first_chunk()?))
+    }
+
+    pub(crate) fn take_data(&mut self, tag: Tag) -> Option<Bytes> {
+        self.0.remove(&tag.number)
     }
 
     /// Those of its fields.

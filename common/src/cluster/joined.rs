@@ -10,14 +10,19 @@
 //! # Invariants
 //! - A data directory gets one id, however often `Join` is repeated, because its [`DiskId`] is drawn once,
 //!   before the first request.
-//! - An id is never reused. A removed node keeps its entry, so its directory gets no other id.
+//! - An id is never reused. Of the nodes that have departed, those with the highest ids keep their entries.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::NodeId;
+use crate::message::NodeAddress;
 
-/// The maximum number of joined nodes, including removed ones.
+/// The maximum number of joined nodes, including departed ones that are not forgotten yet.
 pub const JOINED_MAX: usize = 64;
+/// How many departed nodes keep their entries. A node has *departed* if it was removed, or another one has
+/// joined at its address.
+#[doc(hidden)]
+pub const DEPARTED_KEPT: usize = 8;
 /// The maximum bytes of an address, a label or a TLS name.
 pub const CARD_TEXT_BYTES_MAX: usize = 128;
 /// The highest node id. Clients have higher ids.
@@ -80,7 +85,7 @@ pub struct JoinedNode {
     pub card: NodeCard,
 }
 
-impl From<&JoinedNode> for crate::message::NodeAddress {
+impl From<&JoinedNode> for NodeAddress {
     fn from(joined: &JoinedNode) -> Self {
         let NodeCard { address, label, tls_name, .. } = joined.card.clone();
         Self { node: joined.node, address, label, tls_name }
@@ -120,6 +125,29 @@ impl JoinedNodes {
         self.nodes.len() >= JOINED_MAX
     }
 
+    /// Whether `node` has no entry, and is old enough to have lost one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_forgotten(&self, node: NodeId) -> bool {
+        is_forgotten(node, self.nodes.iter().map(|joined| joined.node))
+    }
+
+    /// Puts an entry back into a rebuilt register, unless it contradicts another one.
+    #[doc(hidden)]
+    pub fn restore(&mut self, node: NodeId, card: NodeCard) {
+        if !self.is_full() && self.of_node(node).or(self.of_disk(card.disk)).is_none() {
+            self.changes += 1;
+            let index = self.nodes.partition_point(|joined| joined.node < node);
+            self.nodes.insert(index, JoinedNode { node, card });
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn remove(&mut self, node: NodeId) {
+        self.changes += u64::from(self.of_node(node).is_some());
+        self.nodes.retain(|joined| joined.node != node);
+    }
+
     /// Replaces the card of a known directory, or adds a new node with the id `free`.
     pub(crate) fn take(&mut self, card: NodeCard, free: NodeId) {
         self.changes += 1;
@@ -147,6 +175,19 @@ impl JoinedNodes {
         }
         self.nodes.iter().try_for_each(|joined| joined.card.check())
     }
+}
+
+/// Like [`JoinedNodes::may_have_forgotten`], for the addresses in a view.
+#[doc(hidden)]
+#[must_use]
+pub fn is_forgotten_among(node: NodeId, addresses: &[NodeAddress]) -> bool {
+    is_forgotten(node, addresses.iter().map(|known| known.node))
+}
+
+/// A list that is only outdated lacks the later nodes too.
+fn is_forgotten(node: NodeId, mut listed: impl Iterator<Item = NodeId> + Clone) -> bool {
+    listed.clone().filter(|other| *other > node).count() >= DEPARTED_KEPT
+        && listed.all(|other| other != node)
 }
 
 #[cfg(test)]

@@ -13,9 +13,8 @@
 //! ```
 //!
 //! # Invariants
-//! - A node is named as a replacement at most once, and a replaced node gets no slot again, although it can
-//!   play other roles. So a replacement has no log of another slot, unless it is a former log server that a
-//!   change of placement made a standby. That old log is discarded (I18).
+//! - A node has at most one assignment, and discards a log from before it (I18). Below feature level 5,
+//!   assignments are never dropped, and a replaced node gets no slot again.
 //! - A *drained* node gets no role until it is restored. A *removed* node never returns under the same id.
 
 use std::collections::BTreeSet;
@@ -27,10 +26,11 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::slots::Domain;
 #[doc(hidden)]
 pub use super::slots::{ArchivedSlotId, SlotId, SlotIdResolver};
-use crate::NodeId;
 use crate::configuration::Configuration;
-use crate::joined::{JoinedNodes, NodeCard};
+use crate::internal::Feature;
+use crate::joined::{JoinedNodes, NODE_ID_MAX, NodeCard};
 pub use crate::released::membership::*;
+use crate::{Epoch, NodeId};
 
 /// The limit of each list in the register: slot assignments, drained nodes and removed nodes.
 pub const MEMBERS_PAST_MAX: usize = 1024;
@@ -85,10 +85,51 @@ impl SlotMap {
         (last.node != node).then_some(last.node)
     }
 
-    /// Whether `node` was ever named as a replacement, or a replacement was named for its own slot.
+    /// Whether `node` has an assignment, or its own slot is assigned to another node.
     #[must_use]
     pub fn has_moved(&self, node: NodeId) -> bool {
         self.0.iter().any(|assignment| assignment.node == node || assignment.seat == SlotId(node.0))
+    }
+
+    /// Whether `node`, which is no log server, can be given a slot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_assignable(&self, node: NodeId) -> bool {
+        match self.configuration().has(Feature::NodeReuse) {
+            true => self.0.iter().all(|assignment| assignment.node != node),
+            false => !self.has_moved(node),
+        }
+    }
+
+    /// Gives a new slot to a node that is being added, if another node has its own. No node can have that id.
+    #[doc(hidden)]
+    pub fn assign_new_slot(&mut self, node: NodeId) {
+        if self.has_moved(node) && self.is_assignable(node) {
+            let last =
+                self.0.iter().map(|assignment| assignment.seat.0).fold(NODE_ID_MAX, u64::max);
+            self.give(SlotAssignment { seat: SlotId(last + 1), node });
+        }
+    }
+
+    /// Drops the assignments of all other nodes.
+    #[doc(hidden)]
+    pub fn keep_assignments_of(&mut self, nodes: &[NodeId]) {
+        self.0.retain(|assignment| nodes.contains(&assignment.node));
+    }
+
+    /// Makes a new replacement discard a log from before `generation`, and refuse the streams that it held
+    /// then to clients with an outdated placement (I18).
+    #[doc(hidden)]
+    pub fn note_assigned(&mut self, node: NodeId, generation: Epoch) {
+        self.reconfigure(|configuration| {
+            if configuration.has(Feature::NodeReuse)
+                && let Some(record) = &mut configuration.record
+            {
+                record.assigned_in.retain(|(other, _)| *other != node);
+                record.assigned_in.push((node, generation));
+                configuration.changed_in = configuration.changed_in.max(generation);
+            }
+        });
     }
 
     /// This map with only the assignments of `nodes`.
@@ -98,12 +139,14 @@ impl SlotMap {
         Self(sittings.copied().collect(), self.1.clone())
     }
 
-    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains.
+    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains, and
+    /// 17 if it has a feature level.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let domains = self.configuration().domains.clone();
         let mut seats = Self(self.0.clone(), None);
-        seats.configure(Configuration { domains, ..Configuration::DEFAULT });
+        let level = self.configuration().level;
+        seats.configure(Configuration { domains, level, ..Configuration::DEFAULT });
         seats
     }
 
@@ -119,6 +162,14 @@ impl SlotMap {
         let protocol = configuration.requires(3, |tag| tag.protocol);
         let is_default = configuration == Configuration::DEFAULT;
         self.1 = (!is_default).then(|| (Arc::new(configuration), protocol));
+    }
+
+    /// Edits the configuration.
+    #[doc(hidden)]
+    pub fn reconfigure(&mut self, edit: impl FnOnce(&mut Configuration)) {
+        let mut configuration = self.configuration().clone();
+        edit(&mut configuration);
+        self.configure(configuration);
     }
 
     /// Whether the configuration is not the default.
@@ -181,10 +232,14 @@ impl SlotMap {
 
     /// Assigns a slot to a replacement node.
     fn give(&mut self, assignment: SlotAssignment) {
-        assert!(!self.has_moved(assignment.node), "{} sits once, in {:?}", assignment.node, self.0);
-        assert_ne!(
-            SlotId(assignment.node.0),
-            assignment.seat,
+        assert!(
+            self.is_assignable(assignment.node),
+            "{} sits once, in {:?}",
+            assignment.node,
+            self.0
+        );
+        assert!(
+            SlotId(assignment.node.0) != assignment.seat || self.has_moved(assignment.node),
             "a slot's first node is not its replacement"
         );
         self.0.push(assignment);
@@ -275,8 +330,17 @@ impl Membership {
         let known = self.drained.iter().chain(&self.removed).chain(others).copied();
         let assigned = self.seats.sittings().iter();
         let assigned = assigned.flat_map(|assignment| [assignment.node, NodeId(assignment.seat.0)]);
+        let assigned = assigned.filter(|node| node.0 <= NODE_ID_MAX);
         let last = given.chain(known).chain(assigned).max().unwrap_or(NodeId::ZERO);
         self.joined.take(card, NodeId(last.0 + 1));
+    }
+
+    /// Drops a departed node from all lists.
+    #[doc(hidden)]
+    pub fn forget(&mut self, node: NodeId) {
+        self.joined.remove(node);
+        self.drained.retain(|other| *other != node);
+        self.removed.retain(|other| *other != node);
     }
 
     /// Whether a list has reached `MEMBERS_PAST_MAX`.

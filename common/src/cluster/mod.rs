@@ -3,9 +3,13 @@
 pub mod configuration;
 pub mod connectivity;
 mod extension;
+#[doc(hidden)]
+pub(crate) mod feature;
 pub mod joined;
 pub mod membership;
 pub mod placement;
+#[doc(hidden)]
+pub(crate) mod record;
 pub mod register;
 pub(crate) mod shares;
 mod slots;

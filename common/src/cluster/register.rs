@@ -13,6 +13,7 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::configuration::Configuration;
+use crate::internal::ClusterRecord;
 use crate::membership::Membership;
 use crate::placement::Placement;
 use crate::{Epoch, NodeId, Version};
@@ -119,7 +120,7 @@ const FORMAT: u16 = 4;
 /// Written only if there is a configuration, so that earlier releases read the other values.
 const FORMAT_WITH_CONFIGURATION: u16 = 5;
 /// Each field of the configuration's extension has a lowest format.
-const FORMAT_MAX: u16 = 7;
+const FORMAT_MAX: u16 = 8;
 const HEADER_BYTES: usize = 12;
 
 impl RegisterState {
@@ -140,6 +141,12 @@ impl RegisterState {
     pub fn placed(&self) -> Vec<NodeId> {
         let last = self.generations.last();
         last.map_or_else(Vec::new, |last| [&last.log_servers[..], &last.absent].concat())
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn record(&self) -> Option<&ClusterRecord> {
+        self.membership.seats.configuration().record.as_ref()
     }
 
     /// The placement of the last generation.

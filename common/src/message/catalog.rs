@@ -49,7 +49,7 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// Whether it needs [`PREFIX_PROTOCOL`](crate::wire::PREFIX_PROTOCOL).
+    /// Whether it needs protocol 11.
     #[must_use]
     pub const fn is_of_protocol_11(&self) -> bool {
         matches!(self, Self::DeletedAfter(..) | Self::PredecessorsAfter(..) | Self::Last)

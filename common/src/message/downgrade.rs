@@ -7,7 +7,7 @@ use crate::packed::{is_zstd, pack, unpack};
 use crate::wire::{KAFKA_BATCH_PROTOCOL, ZSTD_PROTOCOL};
 
 impl Message {
-    /// What a node gets instead if its protocol lacks this message.
+    /// What a peer gets instead if its protocol lacks this message.
     #[doc(hidden)]
     #[must_use]
     pub fn downgraded(&self) -> Option<Self> {
@@ -17,6 +17,12 @@ impl Message {
             Self::VersionReplyWithDeletions(full) => Some(full.reply.clone().into()),
             Self::DurableWithoutReaders(full) => Some(full.0.clone().into()),
             Self::KafkaCommit(full) => Some(full.request.clone().into()),
+            Self::NodeView(full) => Some(full.view.clone().into()),
+            Self::ClusterView(view) if view.seats.configuration().level.is_some() => {
+                let mut view = view.clone();
+                view.seats.reconfigure(|configuration| configuration.level = None);
+                Some(Self::ClusterView(view))
+            }
             _ => None,
         }
     }

@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::internal::ClusterId;
 use crate::{Epoch, NodeId};
 
 /// Node to every other node, each `watch_ms` and when its contents change.
@@ -28,6 +29,10 @@ pub struct NodeHeartbeat {
     pub disk_wait_ms: u64,
     /// The percentage of the last seconds in which the sender was runnable but got no CPU, if that recurred.
     pub stalled_percent: u8,
+    /// The cluster that the sender's log belongs to. It is the payload, which earlier releases ignore.
+    #[doc(hidden)]
+    #[rkyv(with = rkyv::with::Skip)]
+    pub cluster: Option<ClusterId>,
 }
 
 /// Any role to a node. The reply shows that everything sent earlier on the commit lane has arrived or is

@@ -25,6 +25,7 @@
 //! client  --ReadLedger--> node                --LedgerExcerpt--> client
 //! client  --FindChanges--> log server         --Changes--> client
 //! new node --Join--> leader                   --Joined--> new node
+//! leader  --FindCluster--> node               --NodeView--> leader
 //! leader  --Members--> node
 //! node    --NodeHeartbeat--> node
 //! any     --CommitProbe, PullProbe--> node    --CommitProbeReply, PullProbeReply--> any
@@ -52,6 +53,7 @@ mod link;
 mod moves;
 mod payload;
 mod pipeline;
+mod profile;
 mod recovery;
 mod repair;
 mod rows;
@@ -90,6 +92,8 @@ pub use pipeline::{
     Announce, Confirm, Confirmed, Durable, LogState, Push, PushAck, PushBlock, Resolve,
     ResolveTransaction, Resolved, Settle, Settlement, Verdict, VersionReply, VersionRequest,
 };
+#[doc(hidden)]
+pub use profile::NodeView;
 pub use recovery::{
     Beat, EpochPlan, HandOver, Hello, Lock, Locked, Members, NodeHello, Recruit, Recruited,
     ResolverShare, Serve, Serving, Stalled,
@@ -275,6 +279,7 @@ messages! {
     200 DurableWithoutReaders Commit,
     201 KafkaCommit Commit boxed,
     210 CommitBatch Commit boxed,
+    220 NodeView Control boxed,
 }
 
 impl Message {

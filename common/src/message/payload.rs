@@ -7,6 +7,7 @@ use rkyv::rancor::{Error, Source};
 
 use super::Message;
 use crate::configuration::Configuration;
+use crate::internal::ClusterId;
 use crate::{Payload, TimeRange};
 
 impl Message {
@@ -38,6 +39,9 @@ impl Message {
             Self::CatalogExcerpt(body) => Bytes::from(body.encode_properties()).into(),
             // One byte, or none (protocol 4).
             Self::Configure(body) => Bytes::from_iter(body.wanted.min_replicas).into(),
+            Self::NodeHeartbeat(body) => {
+                Bytes::from_iter(body.cluster.iter().flat_map(|id| id.0.to_le_bytes())).into()
+            }
             _ => Payload::new(),
         }
     }
@@ -76,6 +80,9 @@ impl Message {
                 return Err(Error::new(error));
             }
             Self::Configure(body) => body.wanted.min_replicas = payload.first().copied(),
+            Self::NodeHeartbeat(body) => {
+                body.cluster = payload.first_chunk().map(|id| ClusterId(u128::from_le_bytes(*id)));
+            }
             _ => {}
         }
         Ok(self)

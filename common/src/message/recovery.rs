@@ -131,7 +131,7 @@ impl EpochPlan {
         let (configuration, slot) = (self.seats.configuration(), self.seats.slot_of(node));
         configuration.previous.is_some()
             && self.returning.contains(&node)
-            && configuration.obsolete_before(node, slot) == self.epoch
+            && configuration.rebuilt.contains(&(slot, self.epoch))
     }
 
     /// Whether `node` copies streams in order to become a log server at the switch.

@@ -5,6 +5,7 @@ use common::archive::{ArchiveId, Eviction, Request, Response};
 
 use crate::index::Query;
 use crate::members::{Member, Members};
+use crate::read::Depth;
 use crate::write::probe;
 use crate::{Error, ErrorKind, Reader, Result, Runtime};
 
@@ -99,6 +100,11 @@ impl Location<'_> {
     #[must_use]
     pub fn damage(self) -> Option<Error> {
         self.0.first_damage()
+    }
+
+    /// Reads the objects that have `version`, and remembers their damage.
+    pub async fn check_version(self, version: Version) -> Result<()> {
+        self.0.check_next(version.minus_saturating(1), Depth::Blocks).await.map(drop)
     }
 
     /// Forgets the damage that is repaired, and fails if some is not.

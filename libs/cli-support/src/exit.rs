@@ -100,7 +100,7 @@ impl Exit {
         match reason {
             "stopped" => Self::Done,
             "register_behind" => Self::Corrupt,
-            "identity_clash" | "unknown_format" => Self::Refused,
+            "identity_clash" | "cluster_copy" | "node_removed" | "unknown_format" => Self::Refused,
             "archive_not_found" | "archive_diverged" | "archive_missing" | "archive_location" => {
                 Self::Refused
             }

@@ -65,6 +65,10 @@ impl Detector {
         }
     }
 
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|node, _| is_kept(*node));
+    }
+
     /// Advances the detector by one interval.
     pub(crate) fn tick(&mut self, cx: &Cx<'_>) {
         let took = cx.now.since(self.ticked_at.replace(cx.now).unwrap_or(cx.now));

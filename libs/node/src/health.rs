@@ -8,7 +8,7 @@ use common::{Code, Cx, Epoch, NodeId, Peer, Refusal, Role, Timer};
 
 use crate::Node;
 use crate::detector::{Detector, interval};
-use crate::internal::Context;
+use crate::internal::{Context, Identity};
 use crate::routing::role_cx;
 
 /// The node's timer for heartbeats.
@@ -48,6 +48,7 @@ impl Node {
     /// Sends the heartbeats that are due, and passes the detector's current view to the roles.
     pub(crate) fn update_health(&mut self, s: &mut Context<'_>) {
         let mut own = NodeHeartbeat::default();
+        own.cluster = self.identity.as_ref().and_then(Identity::id);
         if let Some(leader) = &self.leader {
             own.leader = leader.led_epoch(s.now, s.knobs).map(|epoch| (self.peer.node, epoch));
             own.can_lead = leader.has_register(s.now, s.knobs);

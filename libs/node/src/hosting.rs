@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use common::joined::JoinedNodes;
 use common::membership::SlotMap;
 use common::message::{
-    ClusterView, EpochPlan, FindCluster, Message, NodeAddress, Recruit, Recruited, Serve, Serving,
-    StatusReply,
+    ClusterView, EpochPlan, FindCluster, Message, NodeAddress, NodeView, Recruit, Recruited, Serve,
+    Serving, StatusReply,
 };
-use common::{Code, Endpoint, Epoch, Event, Note, RequestId, Role, Version};
+use common::{Code, Endpoint, Epoch, Event, InjectedBug, NodeId, Note, RequestId, Role, Version};
 use resolver::role::Resolver;
 use sequencer::leader::Leader;
 use sequencer::versions::Sequencer;
@@ -77,7 +77,14 @@ impl Node {
         if from.role == Role::Client {
             (view.addresses, view.cluster) = (self.known_addresses(), self.cluster.clone());
         }
-        self.send_as_node(s, from, epoch, view.into());
+        let message = match &self.identity {
+            Some(identity) if from.role == Role::Leader => {
+                view.seats = SlotMap::new();
+                NodeView { view, profile: identity.profile(self.peer.node) }.into()
+            }
+            _ => view.into(),
+        };
+        self.send_as_node(s, from, epoch, message);
     }
 
     /// Takes the leader's list of joined nodes, if it is newer.
@@ -86,11 +93,19 @@ impl Node {
             return;
         }
         s.out.push(Action::Members(joined.clone()));
-        if let Some(detector) = &mut self.detector {
-            let nodes = joined.nodes().iter().map(|joined| joined.node);
-            detector.add(nodes.filter(|node| *node != self.peer.node));
-        }
         self.joined = joined;
+        if let Some(mut detector) = self.detector.take() {
+            let nodes = self.joined.nodes().iter().map(|joined| joined.node);
+            detector.add(nodes.filter(|node| *node != self.peer.node));
+            detector.retain(|node| !self.has_forgotten(node));
+            self.detector = Some(detector);
+        }
+    }
+
+    /// Whether `node` once joined, and the register no longer has it.
+    fn has_forgotten(&self, node: NodeId) -> bool {
+        self.joined.may_have_forgotten(node)
+            && self.identity.as_ref().is_some_and(|identity| !identity.may_be_file_node(node))
     }
 
     /// The addresses of all known nodes. A joined node's entry in the register is newer than the addresses
@@ -98,7 +113,10 @@ impl Node {
     pub(crate) fn known_addresses(&self) -> Vec<NodeAddress> {
         let joined = self.joined.nodes();
         let has_joined = |node| joined.iter().any(|joined| joined.node == node);
-        let defined = self.addresses.iter().filter(|address| !has_joined(address.node));
+        let defined = self
+            .addresses
+            .iter()
+            .filter(|address| !has_joined(address.node) && !self.has_forgotten(address.node));
         defined.cloned().chain(joined.iter().map(NodeAddress::from)).collect()
     }
 
@@ -238,7 +256,7 @@ impl Node {
         self.note(s, role, Note::RoleChanged { role, epoch: plan.epoch, began: true });
     }
 
-    fn note(&self, s: &mut Context<'_>, role: Role, note: Note) {
+    pub(crate) fn note(&self, s: &mut Context<'_>, role: Role, note: Note) {
         s.out.push(Action::Note(self.peer.endpoint(role), note));
     }
 
@@ -256,6 +274,14 @@ impl Node {
         let hosted = self.hosted.as_mut().expect("the epoch has begun");
         if !hosted.is_serving {
             hosted.is_serving = true;
+            // Persisted before a role can use a feature of the plan's level.
+            let copy = self
+                .identity
+                .as_mut()
+                .and_then(|identity| identity.adopt(&serve.plan, &self.joined));
+            let copy =
+                copy.filter(|_| !s.knobs.plants.is_active(InjectedBug::RegisterCopyUnstored));
+            s.out.extend(copy.map(|copy| Action::Store(Box::new(copy.clone()))));
             // The log server may serve this epoch's versions to consumers only from now on (I10, I11).
             let event = Event::Message { from, epoch, message: serve.clone().into() };
             self.with_log_server(s, |log_server, cx| log_server.step(cx, event));

@@ -2,22 +2,24 @@
 //! any release.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{Request, Response};
 use common::disk::{DiskCompletion, DiskRequest};
 use common::internal::{CatalogReplica, CatalogSnapshot};
 use common::joined::JoinedNodes;
-use common::register::{RegisterAnswer, RegisterRequest};
+use common::message::NodeAddress;
+use common::register::{RegisterAnswer, RegisterRequest, RegisterState};
 use common::wire::Envelope;
 use common::{
-    Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, NodeId, Note, Peer, Prng, Time,
-    WallTime,
+    Endpoint, Event, Halt, IdScope, InjectedBug, Knobs, Mark, NodeId, Note, Peer, Prng, SegmentId,
+    Time, WallTime,
 };
 
 pub use proxy::internal::SpaceReport;
 pub use sequencer::leader::LogSize;
 
+pub use crate::identity::{Identity, check_feature_level};
 pub use crate::overview::{Overview, POLICY_DIFFERS};
 pub use crate::report::status;
 use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
@@ -44,6 +46,27 @@ pub fn space(node: &Node, knobs: &Knobs) -> Option<::status::Space> {
 /// Saves a node that has not started yet from reading the whole catalog. Any snapshot is safe.
 pub fn resume_catalog(node: &mut Node, snapshot: CatalogSnapshot) {
     node.catalog.resume(snapshot);
+}
+
+/// See [`logserver::LogServer::suspect_segments`].
+pub fn suspect_segments(node: &mut Node, segments: BTreeSet<SegmentId>) {
+    node.log_server.suspect_segments(segments);
+}
+
+/// Gives a node that has not started yet its identity. Its shell must then carry out [`Action::Store`].
+pub fn identify(node: &mut Node, identity: Identity) {
+    node.identity = Some(identity);
+}
+
+#[must_use]
+pub const fn identity(node: &Node) -> Option<&Identity> {
+    node.identity.as_ref()
+}
+
+/// The nodes to connect to. They can change with [`Action::Members`] and [`Action::Store`].
+#[must_use]
+pub fn addresses(node: &Node) -> Vec<NodeAddress> {
+    node.known_addresses()
 }
 
 /// Handles one input, and the messages between local roles that follow from it.
@@ -174,6 +197,8 @@ pub enum Action {
     Mark(Mark),
     /// Connect to these joined nodes, besides the configured ones. The list is always complete.
     Members(JoinedNodes),
+    /// Persist the log's copy of the register before the next action, for the next start's [`Identity`].
+    Store(Box<RegisterState>),
 }
 
 /// The clocks, knobs and randomness of one step, and the buffer for its actions.

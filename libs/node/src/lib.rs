@@ -23,6 +23,7 @@ mod detector;
 mod disk_latency;
 mod health;
 mod hosting;
+mod identity;
 #[doc(hidden)]
 pub mod internal;
 mod overview;
@@ -105,6 +106,8 @@ pub struct Node {
     /// The id scopes of the connected clients that have chosen idempotency ids.
     id_scopes: BTreeMap<Peer, IdScope>,
     copied_bytes: u64,
+    /// `None` under a shell that cannot store the cluster record.
+    identity: Option<identity::Identity>,
     /// The cluster's name.
     cluster: String,
     /// The addresses of the nodes in the cluster configuration.
@@ -141,6 +144,7 @@ impl Node {
             watchers: BTreeSet::new(),
             id_scopes: BTreeMap::new(),
             copied_bytes: 0,
+            identity: None,
             cluster: String::new(),
             addresses: Vec::new(),
             joined: JoinedNodes::default(),

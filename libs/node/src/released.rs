@@ -169,6 +169,7 @@ impl Node {
             Action::Note(by, note) => NodeOutput::Note(by, note),
             Action::Mark(mark) => NodeOutput::Mark(mark),
             Action::Members(joined) => NodeOutput::Members(joined),
+            Action::Store(_) => unreachable!("no adapter gives a node an identity"),
             Action::Archive(..) | Action::ProxyJob(_) => unreachable!("no adapter dispatches"),
         }));
     }

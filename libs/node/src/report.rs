@@ -9,7 +9,7 @@ use common::message::EpochPlan;
 use common::{Endpoint, NodeId, Role, Time};
 use logserver::ScrubPass;
 use proxy::{CommitStats, Histogram, LATENCY_BOUNDS_US};
-use sequencer::leader::{LeaderStatus, Recovery};
+use sequencer::leader::{Leader, LeaderStatus, Recovery};
 use sequencer::versions::BalanceStatus;
 
 use crate::Node;
@@ -37,6 +37,7 @@ pub fn status(node: &Node, now: Time) -> status::Status {
         resolvers: node.resolvers(),
         log: node.log(now),
         catalog: status::Catalog { streams, deleted_streams },
+        identity: node.identity(),
         connectivity: node.connectivity(),
         replica_shortage: node.replica_shortage().map(|refusal| refusal.detail),
         ..Default::default()
@@ -44,6 +45,12 @@ pub fn status(node: &Node, now: Time) -> status::Status {
 }
 
 impl Node {
+    fn identity(&self) -> Option<status::Identity> {
+        let obstacles = self.leader.iter().flat_map(Leader::feature_level_obstacles);
+        let report = self.identity.as_ref()?.report();
+        Some(status::Identity { feature_level_waits_for: obstacles.collect(), ..report })
+    }
+
     fn connectivity(&self) -> Option<status::Connectivity> {
         let view = &self.connectivity;
         let own = view.heartbeat(self.peer.node)?;

@@ -3,7 +3,8 @@
 use common::message::{Message, Refused};
 use common::wire::Envelope;
 use common::{
-    Code, Cx, Endpoint, Epoch, Event, Incarnation, Output, Peer, Refusal, RequestId, Role, Timer,
+    Code, Cx, Endpoint, Epoch, Event, Halt, Incarnation, InjectedBug, Output, Peer, Refusal,
+    RequestId, Role, Timer,
 };
 use logserver::LogServer;
 use proxy::internal::CatalogServer;
@@ -37,6 +38,9 @@ impl Node {
             return;
         }
         let Envelope { from, epoch, message, .. } = envelope;
+        if from.role != Role::Client && self.is_from_other_cluster(s, from.peer(), &message) {
+            return;
+        }
         // A shell that serves these takes them itself.
         if matches!(message, Message::ReadRows(_) | Message::ReadLedger(_)) {
             let why = (epoch, Code::Unsupported);
@@ -80,6 +84,38 @@ impl Node {
                 self.refuse(s, to.role, from, &message, why, "no such role here");
             }
         }
+    }
+
+    /// I36. A node without a register learns from the leader that it is the stranger.
+    fn is_from_other_cluster(
+        &mut self,
+        s: &mut Context<'_>,
+        from: Peer,
+        message: &Message,
+    ) -> bool {
+        let Some(identity) = self.identity.as_mut().filter(|_| from.node != self.peer.node) else {
+            return false;
+        };
+        let in_register = || Some(self.leader.as_ref()?.register_state().record()?.id);
+        let ids = identity.id().or_else(in_register).zip(identity.cluster_of(from, message));
+        let Some((own, theirs)) = ids.filter(|(own, theirs)| {
+            own != theirs && !s.knobs.plants.is_active(InjectedBug::ForeignLogAccepted)
+        }) else {
+            return false;
+        };
+        if let Message::NodeHeartbeat(heartbeat) = message
+            && heartbeat.leader.is_some_and(|(leader, _)| leader == from.node)
+            && self.leader.is_none()
+            && !identity.has_served
+        {
+            let detail = format!(
+                "the log belongs to cluster {own}, and the leader {} to cluster {theirs}; check the \
+                 volume",
+                from.node
+            );
+            s.out.push(Action::Halt(Halt { reason: "foreign_log", detail }));
+        }
+        true
     }
 
     /// Delivers a message to the sequencer, a proxy or a resolver, if the message belongs to their epoch.
@@ -175,6 +211,7 @@ impl Node {
     pub(crate) fn handle_peer_down(&mut self, s: &mut Context<'_>, peer: Peer) {
         self.watchers.retain(|watcher| watcher.peer() != peer);
         self.id_scopes.remove(&peer);
+        self.identity.iter_mut().for_each(|identity| identity.forget_peer(peer));
         if let Some(detector) = &mut self.detector {
             detector.note_closed(peer);
         }

@@ -16,12 +16,14 @@ use common::register::RegisterState;
 use common::{Epoch, NodeId, Version};
 use millrace_host::definition::Definition;
 use millrace_host::host::adopt_log;
+use millrace_host::host::internal::write_register_copy;
 use millrace_host::register::RegisterOptions;
 
 use crate::input::Inputs;
 use crate::layout::Layout;
 use crate::register::{read_register, write_register};
 use crate::verdict::Verdict;
+use crate::{fork, record};
 
 /// Makes the node in `directory` the cluster's `node`. Returns the last version of its log.
 ///
@@ -48,8 +50,15 @@ pub fn adopt(
         );
         return Err(Failure::refused(what).into());
     };
-    let state = first_register(&inputs, &old, definition, node)?;
+    let mut state = first_register(&inputs, &old, definition, node)?;
     adopt_log(directory, node)?;
+    // A new id, because copies of the standalone node may go on.
+    if let Some(copy) = inputs.logs[0].register_copy() {
+        state = record::completed(state, Some(&copy), None);
+        fork::make_new(&mut state, definition);
+        record::set_addresses(&mut state, definition);
+        write_register_copy(directory, &state)?;
+    }
     retire_local_register(directory)?;
     write_register(register, Path::new(""), &state)?;
     Ok(Version(inputs.logs[0].last))

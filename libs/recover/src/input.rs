@@ -6,12 +6,17 @@ use std::io::{BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use cli_support::exit::Failure;
 use cli_support::units::node_id;
+use common::internal::ClusterId;
+use common::register::RegisterState;
 use common::{Epoch, NodeId, Version};
 use logserver::open_read_only;
 use logserver::salvage::{Salvage, Survey};
 use millrace_host::definition::Definition;
+use millrace_host::host::internal::read_register_copy;
 use millrace_host::host::{id_in_log, identity_of};
 use millrace_host::member::Member;
 use serde::{Deserialize, Serialize};
@@ -46,6 +51,9 @@ pub(crate) struct Summary {
     pub(crate) format: u32,
     pub(crate) node: u64,
     pub(crate) cluster: Option<String>,
+    /// The log's copy of the register, in Base64.
+    #[serde(default)]
+    pub(crate) register: Option<String>,
     /// Of a node that has joined.
     pub(crate) member: Option<Member>,
     pub(crate) damage: Option<String>,
@@ -102,6 +110,7 @@ impl Inputs {
             let numbers = [log.locked, log.last, log.known_committed, log.witness_committed];
             log.format == SUMMARY_FORMAT
                 && log.published <= log.locked
+                && log.register.is_some() == log.cluster_id().is_some()
                 && numbers.iter().all(|number| *number < NUMBER_MAX)
         };
         if inputs.logs.is_empty() || !inputs.logs.iter().all(is_valid) {
@@ -180,6 +189,8 @@ impl Summary {
             format: SUMMARY_FORMAT,
             node: local.node.0,
             cluster,
+            register: read_register_copy(&local.directory)?
+                .map(|copy| BASE64_STANDARD.encode(copy.encode())),
             member: Member::read(&local.directory)?,
             damage,
             has_meta: survey.has_meta,
@@ -201,6 +212,14 @@ impl Summary {
 
     pub(crate) const fn id(&self) -> NodeId {
         NodeId(self.node)
+    }
+
+    pub(crate) fn register_copy(&self) -> Option<RegisterState> {
+        RegisterState::decode(&BASE64_STANDARD.decode(self.register.as_ref()?).ok()?).ok()
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        Some(self.register_copy()?.record()?.id)
     }
 
     /// The latest epoch that recruited the log or that it caught up in.

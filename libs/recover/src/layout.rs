@@ -1,11 +1,12 @@
 //! Establishes the log servers and their placement slots, and checks them against the logs.
 
 use cli_support::exit::Failure;
+use common::internal::Feature;
 use common::joined::NODE_ID_MAX;
 use common::membership::Membership;
 use common::placement::Placement;
 use common::register::RegisterState;
-use common::{NodeId, StreamId, placement};
+use common::{Epoch, NodeId, StreamId, placement};
 use millrace_host::definition::Definition;
 
 use crate::input::Summary;
@@ -19,10 +20,14 @@ pub(crate) struct Layout {
     pub(crate) standbys: Vec<NodeId>,
     /// Standbys that may have copied streams for a slot that nobody knows of any more.
     pub(crate) doubtful: Vec<NodeId>,
+    /// Nodes that were replaced after `generation`.
+    pub(crate) replaced: Vec<NodeId>,
     pub(crate) replication: u8,
     pub(crate) membership: Membership,
     /// Logs may hold streams of a placement that never came into force.
     pub(crate) has_extra_streams: bool,
+    /// The generation whose placement it starts from.
+    pub(crate) generation: Epoch,
 }
 
 impl Layout {
@@ -52,24 +57,34 @@ impl Layout {
         if is_current {
             return Ok(layout);
         }
+        layout.generation = old.generations.last().map_or(Epoch::ZERO, |last| last.epoch);
+        let reuses_nodes = layout.reuses_nodes();
         logs.iter().try_for_each(|log| layout.restore_joined(log))?;
         let defined = definition.iter().flat_map(|of| &of.nodes).map(|node| node.id);
         let joined = layout.membership.joined.nodes().iter().map(|joined| joined.node);
         layout.standbys = defined.chain(joined).collect();
-        // A replacement that the old register announces has happened if its log has been a member.
+        // A replacement that the old register announces has happened if its log has been a member since.
         for node in &mut layout.log_servers {
             let next = layout.membership.seats.replacement(*node);
-            let log = logs.iter().find(|log| Some(log.id()) == next && log.member_of > 0);
+            let log = logs
+                .iter()
+                .find(|log| Some(log.id()) == next && log.member_of > layout.generation.0);
+            layout.replaced.extend(log.map(|_| *node));
             *node = log.map_or(*node, Summary::id);
         }
         replacements.iter().try_for_each(|(old, new)| layout.replace(*old, *new))?;
         layout.standbys.retain(|node| {
             !layout.log_servers.contains(node)
                 && !layout.membership.removed.contains(node)
-                && layout.membership.seats.replacement(*node).is_none()
+                && (reuses_nodes || layout.membership.seats.replacement(*node).is_none())
         });
         let is_empty = |node| logs.iter().any(|log| log.id() == node && log.starts.is_empty());
-        layout.doubtful = layout.standbys.iter().copied().filter(|of| !is_empty(*of)).collect();
+        if reuses_nodes {
+            // A pending replacement may have copied for another slot since. A new assignment discards its log.
+            layout.membership.seats.keep_assignments_of(&layout.log_servers);
+        } else {
+            layout.doubtful = layout.standbys.iter().copied().filter(|of| !is_empty(*of)).collect();
+        }
         // Without a register, only the logs tell whether replicas were spread over the labels.
         if let Err(refusal) = layout.check_streams(logs) {
             let Some(definition) = definition.filter(|_| old.generations.is_empty()) else {
@@ -104,6 +119,10 @@ impl Layout {
         })
     }
 
+    fn reuses_nodes(&self) -> bool {
+        self.membership.seats.configuration().has(Feature::NodeReuse)
+    }
+
     fn spread(&mut self, definition: &Definition) {
         let Membership { seats, joined, .. } = &mut self.membership;
         let label = |node: NodeId| {
@@ -124,10 +143,9 @@ impl Layout {
         let is_known = membership.joined.of_node(node).is_some();
         let Some(member) = log.member.as_ref().filter(|_| !is_known) else { return Ok(()) };
         if let Ok(card) = member.card()
-            && !membership.joined.is_full()
             && node.0 <= 2 * NODE_ID_MAX
         {
-            membership.join(card, &[node.minus_saturating(1)]);
+            membership.joined.restore(node, card);
         }
         let what = || format!("identity_clash: the member file of {node} contradicts the register");
         membership.joined.of_node(node).map(drop).ok_or_else(|| Failure::refused(what()))
@@ -139,7 +157,7 @@ impl Layout {
         if !is_announced {
             let is_free = self.standbys.contains(&new)
                 && !self.log_servers.contains(&new)
-                && !membership.seats.has_moved(new)
+                && membership.seats.is_assignable(new)
                 && !membership.is_leaving(new);
             if !is_free || !self.log_servers.contains(&old) {
                 return Err(Failure::usage(format!(
@@ -150,6 +168,13 @@ impl Layout {
             membership.reassign_slot(old, new);
         }
         self.log_servers.iter_mut().filter(|node| **node == old).for_each(|node| *node = new);
+        if self.reuses_nodes() {
+            let seats = &mut self.membership.seats;
+            let assigned = seats.sittings().iter().map(|assignment| assignment.node);
+            let others = Vec::from_iter(assigned.filter(|node| *node != old));
+            seats.keep_assignments_of(&others);
+            self.replaced.push(old);
+        }
         Ok(())
     }
 
@@ -168,8 +193,16 @@ impl Layout {
             let node = log.id();
             let (seats, configuration) =
                 (&self.membership.seats, self.membership.seats.configuration());
-            let is_former = seats.has_moved(node)
-                || log.epoch() < configuration.obsolete_before(node, seats.slot_of(node));
+            let has_left = match self.reuses_nodes() {
+                true => {
+                    log.member_of < self.generation.0
+                        || self.replaced.contains(&node)
+                        || (seats.has_moved(node) && log.member_of < newest_generation)
+                }
+                false => seats.has_moved(node),
+            };
+            let is_former =
+                has_left || log.epoch() < configuration.obsolete_before(node, seats.slot_of(node));
             if !self.log_servers.contains(&node) && is_former {
                 continue;
             }

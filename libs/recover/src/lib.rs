@@ -10,10 +10,13 @@
 
 mod adopt;
 mod boundary;
+mod fork;
 mod input;
 mod kept;
 mod layout;
+mod record;
 mod register;
+mod relocate;
 mod report;
 mod switch;
 mod verdict;
@@ -32,9 +35,13 @@ use millrace_host::register::{RegisterOptions, RegisterUrl};
 
 pub use self::adopt::adopt;
 use self::boundary::Boundary;
+#[doc(hidden)]
+pub use self::fork::fork;
 use self::input::Inputs;
 use self::layout::Layout;
 use self::register::{read_register, write_register};
+#[doc(hidden)]
+pub use self::relocate::relocate;
 use self::report::Action;
 pub use self::report::Report;
 use self::verdict::Verdict;
@@ -57,6 +64,15 @@ pub struct Options {
     pub reuse_kafka_offsets: bool,
     /// The directories are earlier copies, such as disk snapshots. They are salvaged even if they are intact.
     pub rolled_back: bool,
+    /// That of the cluster file. It applies if neither the register nor a log has one.
+    pub min_replicas: Option<u8>,
+}
+
+/// Whether a rebuilt register is that of the same cluster, or of a new one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Recover,
+    Fork,
 }
 
 /// Recovers a cluster, or a single node if there is no `definition`.
@@ -68,9 +84,19 @@ pub fn recover(
     definition: Option<&Definition>,
     register: &RegisterOptions,
 ) -> Result<Report> {
+    reported(options, |inputs, report| {
+        inputs.check_cluster(definition)?;
+        rebuild(options, Purpose::Recover, definition, register, inputs, report).map(drop)
+    })
+}
+
+fn reported(
+    options: &Options,
+    run: impl FnOnce(&mut Inputs, &mut Report) -> Result<()>,
+) -> Result<Report> {
     let mut inputs = Inputs::read(&options.dirs)?;
     let mut report = Report::new(options.dry_run, &inputs);
-    match rebuild(options, definition, register, &mut inputs, &mut report) {
+    match run(&mut inputs, &mut report) {
         // The summary of one directory is useful although that directory alone is not enough.
         Err(error) if options.dry_run && error.is::<Failure>() => report.refuse(error.to_string()),
         result => result?,
@@ -78,19 +104,22 @@ pub fn recover(
     Ok(report)
 }
 
+/// Returns the new value of the register, if there is one.
 fn rebuild(
     options: &Options,
+    purpose: Purpose,
     definition: Option<&Definition>,
     register: &RegisterOptions,
     inputs: &mut Inputs,
     report: &mut Report,
-) -> Result<()> {
-    inputs.check_cluster(definition)?;
+) -> Result<Option<RegisterState>> {
     let home = match register.url {
         RegisterUrl::File => inputs.local(inputs.logs[0].id())?.directory.clone(),
         _ => PathBuf::new(),
     };
     let stored = read_register(register, &home)?;
+    let copy = record::newest_copy(&inputs.logs)?;
+    stored.iter().try_for_each(|stored| record::check_owner(stored, copy.as_ref(), definition))?;
     if switch::is_interrupted(inputs) {
         if options.dry_run || !(options.accept_loss || options.rolled_back) {
             let what = "recover_interrupted: a salvage has replaced only some of the logs; \
@@ -107,14 +136,23 @@ fn rebuild(
         Some(state) if state.generations.is_empty() => "empty",
         Some(_) => "outdated",
     };
-    let layout = Layout::establish(
-        definition,
-        &old,
-        is_current,
-        &inputs.logs,
-        &options.replacements,
-        options.unfinished_change,
-    )?;
+    let layout_from = |state: &RegisterState| {
+        Layout::establish(
+            definition,
+            &record::completed(state.clone(), copy.as_ref(), options.min_replicas),
+            is_current,
+            &inputs.logs,
+            &options.replacements,
+            options.unfinished_change,
+        )
+    };
+    // The logs may have missed the last change, so the cluster file counts if their copy does not fit.
+    let usable = copy.as_ref().filter(|_| !is_current && options.replacements.is_empty());
+    let from_copy = usable.and_then(|copy| layout_from(&record::with_placement(&old, copy)?).ok());
+    let layout = from_copy.map_or_else(|| layout_from(&old), Ok)?;
+    if let (Purpose::Fork, Some(definition)) = (purpose, definition) {
+        fork::check_listed(&layout.log_servers, definition)?;
+    }
     let verdict = Verdict::of(&layout, &old, is_current, &inputs.logs);
     report.incomplete.clone_from(&verdict.incomplete);
     report.risk.clone_from(&verdict.risk);
@@ -131,8 +169,10 @@ fn rebuild(
         let what = format!("recover_loss: {risk}: {}. {remedy}", verdict.incomplete.join("; "));
         return Err(Failure::corrupt(what).into());
     }
-    let state = match verdict.end.filter(|_| !options.rolled_back) {
-        Some(_) if is_current => return set_aside(options, inputs, &verdict.forked, report),
+    let mut state = match verdict.end.filter(|_| !options.rolled_back) {
+        Some(_) if is_current => {
+            return set_aside(options, inputs, &verdict.forked, report).map(|()| None);
+        }
         Some(end) => {
             report.action = Action::RebuildRegister;
             verdict.register(&layout, verdict.generation, end)
@@ -140,17 +180,21 @@ fn rebuild(
         None => {
             limit_to_boundaries(inputs, &old, &verdict.forked);
             let Some(end) = salvage(options, inputs, &layout, &verdict, report)? else {
-                return Ok(());
+                return Ok(None);
             };
             verdict.register(&layout, verdict.epoch, end)
         }
     };
+    if let (Purpose::Fork, Some(definition)) = (purpose, definition) {
+        fork::make_new(&mut state, definition);
+    }
+    definition.into_iter().for_each(|definition| record::set_addresses(&mut state, definition));
     report.epoch = Some(state.epoch.0);
     if !options.dry_run {
         let kept = write_register(register, &home, &state)?;
         report.kept.extend(kept.map(|at| at.display().to_string()));
     }
-    Ok(())
+    Ok(Some(state))
 }
 
 /// Gives the `forked` nodes empty logs, which catch up from the other replicas.

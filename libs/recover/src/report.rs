@@ -18,6 +18,7 @@ pub(crate) enum Action {
     Salvage,
     SetAside,
     Refuse,
+    Fork,
 }
 
 /// What a recovery has done, or would do. It serializes to the JSON that `--dir` accepts as a summary.
@@ -28,6 +29,9 @@ pub struct Report {
     refusal: Option<String>,
     pub(crate) register: &'static str,
     pub(crate) epoch: Option<u64>,
+    /// Of a new cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_id: Option<String>,
     pub(crate) incomplete: Vec<String>,
     pub(crate) risk: Option<String>,
     streams: Vec<Stream>,
@@ -95,7 +99,12 @@ impl Report {
             lines.push(caveat.to_owned());
         }
         lines.extend(self.kept.iter().map(|path| format!("previous contents kept in {path}")));
+        lines.extend(self.cluster_id.iter().map(|id| format!("the new cluster has the id {id}")));
         let last = match (self.action, self.dry_run) {
+            (Action::Fork, true) => "would make the directories part of a new cluster",
+            (Action::Fork, false) => {
+                "repeat the command for directories on other hosts, then start the nodes"
+            }
             (Action::Salvage, true) => "would salvage the logs and rebuild the register",
             (Action::Salvage, false) => {
                 "salvaged the logs; start the nodes and restart all clients"

@@ -15,8 +15,10 @@ use anyhow::{Context, Result, anyhow};
 use cli_support::exit::Failure;
 use common::Version;
 use common::durable::{create_dir_all, sync_parent};
+use logserver::format::inspect::REGISTER_COPY_FILE;
 use logserver::open_read_only;
 use logserver::salvage::Target;
+use millrace_host::small_file;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::input::{Inputs, Local, Summary, lock, survey};
@@ -50,6 +52,10 @@ pub(crate) fn replace_logs(
             .map_err(|halt| anyhow!("salvage_failed: {}: {}", path.display(), halt.detail))?;
     }
     for (log, target) in logs.iter().zip(&targets) {
+        // After a crash, a repeated command may have no other source for the cluster's settings.
+        if let Ok(copy) = fs::read(log.join(REGISTER_COPY_FILE)) {
+            small_file::replace(&target.path, REGISTER_COPY_FILE, &copy)?;
+        }
         fs::rename(&target.path, kept_path(log, last_number(log)? + 1))?;
         sync_parent(log)?;
     }

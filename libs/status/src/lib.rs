@@ -41,6 +41,9 @@ objects! {
         resolvers: Vec<Resolver>,
         log: Log [summary],
         catalog: Catalog,
+        /// `None` from 0.4.0.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        identity: Option<Identity> [summary],
         connectivity: Option<Connectivity>,
         replica_shortage: Option<String>,
         // The shell adds the rest.
@@ -74,6 +77,16 @@ objects! {
         answers_waiting_bytes: usize,
         health: Option<Health>,
         process: Process,
+    }
+
+    struct Identity {
+        cluster_id: Option<String>,
+        feature_level: Option<u64> [summary],
+        feature_level_max: u64 [summary],
+        feature_level_waits_for: Vec<String> [summary],
+        /// As the cluster has stored them.
+        settings: BTreeMap<String, u64>,
+        register_refusal: Option<String> [summary],
     }
 
     struct Catalog { streams: usize, deleted_streams: usize }

@@ -19,7 +19,8 @@ use crate::format::meta::RELEASED;
 pub(super) struct Share {
     epoch: Epoch,
     changed_in: Epoch,
-    slot: SlotId,
+    /// `None` for a standby, whose own slot may be held by its replacement.
+    slot: Option<SlotId>,
     placement: Placement,
     /// At a switch that adds streams to this log. They are complete only once the epoch has begun here.
     previous: Option<Placement>,
@@ -38,7 +39,7 @@ impl LogServer {
             Share {
                 epoch: plan.epoch,
                 changed_in,
-                slot: plan.seats.slot_of(cx.me.node),
+                slot: plan.placed().contains(&cx.me.node).then(|| plan.seats.slot_of(cx.me.node)),
                 placement: plan.placement(),
                 previous: plan.previous_placement().filter(|_| plan.is_receiver(cx.me.node)),
             }
@@ -88,8 +89,10 @@ impl Epochs {
             return Ok(());
         };
         let previous = previous.as_ref().filter(|_| self.current() < *epoch);
-        let holds =
-            |stream| [placement].into_iter().chain(previous).all(|of| of.holds(*slot, stream));
+        let holds = |stream| {
+            let mut placements = [placement].into_iter().chain(previous);
+            slot.is_some_and(|slot| placements.all(|placement| placement.holds(slot, stream)))
+        };
         match streams.iter().find(|stream| !holds(**stream)) {
             Some(stream) => Err((Code::NotHere, format!("{stream} is elsewhere in {epoch}"))),
             None => Ok(()),

@@ -1,7 +1,9 @@
 //! Reports the state of a log server, for status pages and metrics.
 
 use common::message::LogState;
-use common::{Epoch, Version};
+use std::collections::BTreeSet;
+
+use common::{Epoch, SegmentId, Version};
 
 use super::LogServer;
 use super::repair::block::RepairStatus;
@@ -71,6 +73,24 @@ pub struct LogStatus {
 }
 
 impl LogServer {
+    /// The segments with damage that is not repaired, to be stored for [`Self::suspect_segments`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damaged_segments(&self) -> BTreeSet<SegmentId> {
+        self.repairs.damaged_segments(&self.log).chain(self.scrub.suspects.clone()).collect()
+    }
+
+    /// Before the log is opened: these segments count as damaged until the scrub has read them.
+    #[doc(hidden)]
+    pub fn suspect_segments(&mut self, segments: BTreeSet<SegmentId>) {
+        self.scrub.suspects = segments;
+    }
+
+    fn repair_status(&self) -> RepairStatus {
+        let found = self.repairs.status();
+        RepairStatus { damaged: found.damaged.max(self.scrub.suspects.len() as u64), ..found }
+    }
+
     /// Returns a snapshot of the server's state.
     #[must_use]
     pub fn status(&self) -> LogStatus {
@@ -103,7 +123,7 @@ impl LogServer {
             ids: self.ids.count() as u64,
             pulls_waiting: self.pulls.waiting_count() as u64,
             pulls_reading: self.pulls.reading_count() as u64,
-            mends: self.repairs.status(),
+            mends: self.repair_status(),
             scrub: self.scrub.status(),
             read_ahead_bytes: self.pulls.ahead.bytes(),
             waits: self.waits(),

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use common::catalog::Kind;
-use common::internal::{NewStream, PropertyChange, Selector};
+use common::internal::{Feature, NewStream, PropertyChange, Selector};
 use common::schema::key;
-use common::wire::SCHEMA_PROTOCOL;
 
 use crate::{
     Bytes, Code, Database, Delivered, Error, Range, Result, Schema, Stream, StreamId, Table,
@@ -49,7 +48,7 @@ impl Database {
     /// NOT NULL. For any other stream it is a description, which nothing enforces.
     pub async fn set_schema(&self, stream: &Stream, schema: &Schema) -> Result<()> {
         let (id, session, schema) = (stream.id_in(self)?, &self.0.session, declared(schema));
-        session.require_protocol(SCHEMA_PROTOCOL, "a schema").await?;
+        session.require(Feature::Schemas).await?;
         let set = || async {
             let (version, catalog) = session.look_up_with_version(vec![Selector::Id(id)]).await?;
             catalog.name(id).ok_or_else(|| deleted(stream))?;

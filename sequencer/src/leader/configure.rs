@@ -34,7 +34,7 @@ impl Leader {
         } else {
             match self.cluster.reconfigured(cx, membership, &wanted) {
                 // The membership is from the register, so this configuration is already durable.
-                Ok(new) if new == *membership.seats.configuration() => {
+                Ok(new) if new == membership.seats => {
                     self.healing.defer_to_operator(cx, &self.liveness, &wanted);
                     return cx.send(from, epoch, MemberChanged { request });
                 }

@@ -63,7 +63,7 @@ impl Leader {
 
     fn healing_obstacle(&mut self, cx: &mut Cx<'_>, wanted: &Reconfiguration) -> Option<String> {
         let change = match self.cluster.reconfigured(cx, self.cluster.membership(), wanted) {
-            Ok(configuration) => configuration.change,
+            Ok(seats) => seats.configuration().change.clone(),
             Err(refusal) => return Some(refusal.detail),
         };
         // A change in progress waits for the lost log servers, so it gains from their removal in any case.

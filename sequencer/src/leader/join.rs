@@ -11,12 +11,13 @@
 //! whose configured node is unavailable, and may take over a placement slot. With the cluster file, it is
 //! also a leader candidate. The other candidates learn that from its heartbeats, beats and claims.
 
+use common::connectivity::LinkState;
 use common::joined::{JOINED_MAX, NODE_ID_MAX, NodeCard};
 use common::membership::MEMBERS_PAST_MAX;
 use common::message::{Join, Joined, Refused};
 use common::{Code, Cx, Endpoint, Epoch, NodeId, Refusal};
 
-use super::members::{Change, Judgement};
+use super::members::{Change, Judgement, removed};
 use super::{Leader, Phase};
 
 impl Leader {
@@ -81,10 +82,18 @@ impl Leader {
             return Judgement::No(Code::Malformed, what);
         }
         match membership.joined.of_disk(card.disk) {
-            Some(known) if membership.removed.contains(&known.node) => {
-                Judgement::No(Code::NodeRemoved, format!("{} was removed", known.node))
-            }
+            Some(known) if membership.removed.contains(&known.node) => removed(known.node),
             Some(known) if known.card == *card => Judgement::Decided,
+            Some(known)
+                if known.card.address != card.address
+                    && self.health.connectivity().link(known.node) == LinkState::Up =>
+            {
+                let detail = format!(
+                    "this directory is a copy of {}, which is running at {}",
+                    known.node, known.card.address
+                );
+                Judgement::No(Code::IdentityClash, detail)
+            }
             _ if membership.is_full() => Judgement::No(
                 Code::LimitExceeded,
                 format!(
@@ -93,7 +102,8 @@ impl Leader {
             ),
             None if membership.joined.is_full() || self.cluster.last_number() >= NODE_ID_MAX => {
                 let detail = format!(
-                    "the limit of {JOINED_MAX} joined nodes or of id {NODE_ID_MAX} is reached"
+                    "the limit of {JOINED_MAX} joined nodes or of id {NODE_ID_MAX} is reached; run \
+                     `millrace node remove` for the nodes that are gone"
                 );
                 Judgement::No(Code::LimitExceeded, detail)
             }

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::connectivity::SILENT_TICKS_MAX;
+use common::internal::NodeProfile;
 use common::message::EpochPlan;
 use common::{Cx, Endpoint, Gather, Mark, NodeId, Peer, Role, Time};
 
@@ -19,6 +20,8 @@ use super::timeouts::Timeouts;
 pub(super) struct Liveness {
     /// The current incarnation of each live node, from Finding on.
     incarnations: BTreeMap<NodeId, Peer>,
+    /// From the last response of each node.
+    profiles: BTreeMap<NodeId, (Peer, NodeProfile)>,
     /// For each node, the ticks since its last response to a poll.
     silent_ticks: BTreeMap<NodeId, u32>,
     /// When each node last responded, since this node began to lead.
@@ -45,6 +48,7 @@ impl Liveness {
 
     pub(super) fn begin_finding(&mut self) {
         self.incarnations.clear();
+        self.profiles.clear();
         self.doubted.clear();
     }
 
@@ -55,7 +59,8 @@ impl Liveness {
         self.gone.clear();
     }
 
-    pub(super) fn begin_serving(&mut self) {
+    pub(super) fn begin_serving(&mut self, cluster: &Cluster) {
+        self.heard_at.retain(|node, _| !cluster.has_forgotten(*node));
         self.silent_ticks.clear();
     }
 
@@ -97,6 +102,16 @@ impl Liveness {
             cx.mark(Mark::PeerLivesOn);
         }
         known
+    }
+
+    pub(super) fn note_profile(&mut self, peer: Peer, profile: NodeProfile) {
+        self.profiles.insert(peer.node, (peer, profile));
+    }
+
+    /// That of a node's live incarnation.
+    pub(super) fn profile(&self, node: NodeId) -> Option<&NodeProfile> {
+        let (peer, profile) = self.profiles.get(&node)?;
+        (self.incarnations.get(&node) == Some(peer)).then_some(profile)
     }
 
     pub(super) fn add(&mut self, peer: Peer) {

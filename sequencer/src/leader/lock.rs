@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use common::connectivity::LinkState;
 use common::message::{ClusterView, FindCluster, Lock, Locked};
-use common::{Cx, Endpoint, Gather, Gathered, Mark, NodeId, Role};
+use common::{Cx, Endpoint, Epoch, Gather, Gathered, Mark, NodeId, Role};
 
 use super::cluster::Silence;
 use super::recovery_version::Start;
@@ -56,8 +56,12 @@ impl Leader {
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
+        epoch: Epoch,
         view: &ClusterView,
     ) {
+        if epoch == self.epoch {
+            self.timeouts.hear(cx, from.node);
+        }
         self.cluster.tell_members(cx, self.epoch, from, view);
         self.note_alive(cx, from, view.epoch);
         let Phase::Finding { incarnations } = &mut self.phase else { return };

@@ -105,6 +105,12 @@ impl Leader {
         if let Some(no) = self.refuse_unless_serving() {
             return no;
         }
+        if self.cluster.has_forgotten(node) {
+            return match change {
+                MemberChange::Restore => removed(node),
+                MemberChange::Drain | MemberChange::Remove => Judgement::Decided,
+            };
+        }
         if !self.cluster.nodes().contains(&node) && !self.cluster.state().placed().contains(&node) {
             let detail = format!("{node} is not in the cluster configuration and has not joined");
             return Judgement::No(Code::UnknownNode, detail);
@@ -113,7 +119,7 @@ impl Leader {
             return Judgement::Decided;
         }
         if membership.removed.contains(&node) {
-            return Judgement::No(Code::NodeRemoved, format!("{node} was removed"));
+            return removed(node);
         }
         if change == MemberChange::Restore {
             return Judgement::New;
@@ -210,7 +216,7 @@ impl Leader {
         })
     }
 
-    /// The live nodes that have no slot, and were never a replacement or replaced.
+    /// The live nodes that have no slot, and can be given one.
     fn standbys(&self) -> Vec<NodeId> {
         let membership = self.cluster.membership();
         let placed = self.cluster.state().placed();
@@ -225,7 +231,7 @@ impl Leader {
         let is_free = |node: &NodeId| {
             let is_alive = self.liveness.is_responsive(*node);
             let has_sat = placed.contains(node)
-                || membership.seats.has_moved(*node)
+                || !membership.seats.is_assignable(*node)
                 || self.cluster.is_being_added(*node);
             is_alive && !has_sat && !membership.is_leaving(*node) && !is_named(*node)
         };
@@ -300,4 +306,8 @@ impl Leader {
         };
         self.cluster.slots_to_reassign(&self.liveness).into_iter().map(waits).collect()
     }
+}
+
+pub(super) fn removed(node: NodeId) -> Judgement {
+    Judgement::No(Code::NodeRemoved, format!("{node} was removed"))
 }

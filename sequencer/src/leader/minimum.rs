@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use common::connectivity::LinkState;
+use common::internal::Feature;
 use common::membership::Membership;
 use common::message::EpochPlan;
 use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer};
@@ -88,7 +89,8 @@ pub(super) fn adopt_minimum(
         LinkState::Unmonitored => true,
         _ => !is_new && !membership.removed.contains(&node),
     };
-    let has_old_node = health.connectivity().links().any(may_be_old);
+    let has_old_node = !cluster.configuration().has(Feature::MinReplicas)
+        && health.connectivity().links().any(may_be_old);
     let mut configuration = membership.seats.configuration().clone();
     if configuration.min_replicas.is_none() && !has_old_node {
         configuration.min_replicas = file_minimum(cx);

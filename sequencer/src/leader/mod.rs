@@ -19,7 +19,7 @@
 //! | message in | from | message out | to, or meaning |
 //! |---|---|---|---|
 //! | Beat, HandOver | leader | Beat, HandOver | the other candidates |
-//! | ClusterView | node | FindCluster | every node; the response shows its current incarnation |
+//! | NodeView, ClusterView | node | FindCluster | every node; the response shows its current incarnation |
 //! | Locked, LockSource, LogDamaged | log server | Lock | the log servers of the last generation (I8) |
 //! | Recruited | node | Recruit | the nodes of the plan |
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
@@ -73,6 +73,7 @@ mod minimum;
 mod moves;
 mod prove;
 mod rebalance;
+mod record;
 mod recovery_version;
 mod recruit;
 mod register;
@@ -367,12 +368,11 @@ impl Leader {
 
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         match message {
-            Message::ClusterView(view) => {
-                if epoch == self.epoch {
-                    self.timeouts.hear(cx, from.node);
-                }
-                self.handle_sign_of_life(cx, from, &view);
+            Message::NodeView(node) => {
+                self.liveness.note_profile(from.peer(), node.profile);
+                self.handle_sign_of_life(cx, from, epoch, &node.view);
             }
+            Message::ClusterView(view) => self.handle_sign_of_life(cx, from, epoch, &view),
             Message::Beat(_) => self.handle_beat(cx, from, epoch),
             Message::HandOver(_) => self.handle_hand_over(cx, from, epoch),
             Message::Join(asked) => self.handle_join(cx, from, epoch, *asked),

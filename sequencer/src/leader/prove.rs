@@ -74,7 +74,7 @@ impl Leader {
     }
 
     pub(super) fn begin_to_watch(&mut self, cx: &mut Cx<'_>) {
-        self.liveness.begin_serving();
+        self.liveness.begin_serving(&self.cluster);
         self.timeouts.reset_late_count();
         self.enter(cx, Phase::Serving);
         self.warnings.update(cx, &self.cluster);

@@ -30,6 +30,7 @@ impl Leader {
         if self.cluster.generations().is_empty() && cx.knobs.spread_replicas > 0 {
             self.cluster.spread_first_epoch(&mut plan);
         }
+        plan.seats.reconfigure(|configuration| self.update_record(cx, configuration));
         if is_expected && !self.replicas.takes_back_absent(&plan) {
             self.returns.note_failure(cx);
         }
@@ -70,7 +71,9 @@ impl Leader {
             self.cluster.promote_replacements(&placed, replication, whole, returning);
         placed.sort_by_key(|node| topology.log_servers.iter().position(|other| other == node));
         let is_present = |node: &NodeId| whole.contains(node) || returning.contains(node);
-        let seats = self.cluster.membership().seats.among(&placed);
+        let added = self.cluster.change().map(|change| self.cluster.being_added(change));
+        let with_slot = [placed.clone(), added.unwrap_or_default()].concat();
+        let seats = self.cluster.membership().seats.among(&with_slot);
         let configuration = seats.configuration();
         let homes = resized(topology.proxies.clone(), leader.node, configuration.proxy_count);
         // The epoch may switch to log servers that are being added.

@@ -208,6 +208,7 @@ impl Leader {
         let mut configuration = plan.seats.configuration().clone();
         configuration.previous = None;
         wanted.membership.seats.configure(configuration);
+        let wanted = self.cluster.without_finished(wanted, |node| self.liveness.is_live(node));
         wanted.check().expect("the generations stay in order");
         self.register.write(cx, &wanted);
         self.enter(cx, Phase::Publishing { wanted });

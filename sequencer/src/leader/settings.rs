@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use common::membership::SlotId;
 use common::placement::Placement;
 use common::{Cx, NodeId, Note};
 
@@ -124,7 +125,9 @@ fn file_warnings(cx: &Cx<'_>, cluster: &Cluster, wanted: &Placement) -> Vec<Stri
         }
     }
     let listed: BTreeSet<_> = topology.log_servers.iter().map(|of| seats.slot_of(*of)).collect();
-    if !wanted.slot_ids().eq(listed.iter().copied()) {
+    // The file may name the first holder of each slot, although that node now holds another one.
+    let first = BTreeSet::from_iter(topology.log_servers.iter().map(|node| SlotId(node.0)));
+    if !wanted.slot_ids().eq(listed.iter().copied()) && !wanted.slot_ids().eq(first) {
         let added = listed.iter().copied().filter(|slot| !wanted.contains(*slot));
         let removed = wanted.slot_ids().filter(|slot| !listed.contains(slot));
         let options = added.map(|slot| ("add", slot)).chain(removed.map(|of| ("remove", of)));

@@ -35,6 +35,7 @@ impl Leader {
         self.ask_to_catch_up(cx);
         self.tend_members(cx);
         self.tend_placement(cx);
+        self.tend_record(cx);
         if !matches!(self.phase, Phase::Serving) {
             return;
         }

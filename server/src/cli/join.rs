@@ -13,18 +13,22 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use client::async_client::{Client, ConnectOptions};
+use common::internal::ClusterId;
+use common::internal::is_forgotten_among;
 use common::joined::{DiskId, NodeCard};
 use common::message::{ClusterView, NodeAddress};
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
 use common::{Code, Epoch, NodeId, transport};
 use millrace_host::member::{Card, Member, MemberLock, Standing};
+use status::Status;
 
 use super::connect::is_development;
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::definition::Definition;
 use crate::host::Place;
+use crate::host::internal::read_register_copy;
 use crate::register::{Register, RegisterOptions};
 
 /// How long a node that has joined before waits for news of the cluster, when it starts.
@@ -99,7 +103,14 @@ impl JoinArgs {
         options.known.extend(state.iter().flat_map(joined_addresses));
         let disk = card.disk;
         let cluster = definition.map(|definition| definition.cluster.as_str());
-        let asked = ask(self.join.clone(), options, card, cluster);
+        let id = read_register_copy(&directory)?.and_then(|copy| Some(copy.record()?.id));
+        let asked = ask(
+            self.join.clone(),
+            options,
+            card,
+            cluster,
+            known.as_ref().map(|known| (known.node, id)),
+        );
         let asked = match &known {
             None => asked.await,
             Some(_) => match tokio::time::timeout(REFRESH_PATIENCE, asked).await {
@@ -108,6 +119,14 @@ impl JoinArgs {
             },
         };
         let place = match (asked, known) {
+            (Ok((node, _)), Some(known)) if known.node.0 != node => {
+                let what = format!(
+                    "identity_clash: the directory is that of {}, which this cluster does not know; \
+                     check the volume, or join with an empty directory",
+                    known.node
+                );
+                return Err(Failure::refused(what).into());
+            }
             (Ok((node, view)), known) => {
                 if known.is_none()
                     && let Some(state) = read_register(register, &directory).await?
@@ -173,6 +192,7 @@ async fn ask(
     options: ConnectOptions,
     card: NodeCard,
     cluster: Option<&str>,
+    known_as: Option<(NodeId, Option<ClusterId>)>,
 ) -> Result<(u64, ClusterView), client::Error> {
     let client = Client::connect(nodes, options)
         .await
@@ -183,6 +203,10 @@ async fn ask(
             let what = format!("--cluster describes {expected:?}, but --join reaches {found:?}");
             return Err(client::Error::new(Code::WrongCluster, what));
         }
+    }
+    if let Some((node, id)) = known_as {
+        check_cluster_id(&client, id).await?;
+        check_not_forgotten(node, &client.cluster().await?)?;
     }
     let node = client.join(card).await?;
     let mut view = client.cluster().await?;
@@ -196,6 +220,26 @@ async fn ask(
     }
     client.close().await;
     Ok((node.0, view))
+}
+
+/// The leader would record a foreign directory as a new node, which takes this address from the right one.
+async fn check_cluster_id(client: &Client, own: Option<ClusterId>) -> Result<(), client::Error> {
+    let Some(own) = own else { return Ok(()) };
+    // A policy can deny the status. The node then halts once it meets the leader.
+    let status = client.status().await.ok().and_then(|json| Status::parse(&json).ok());
+    let theirs = status.and_then(|status| status.identity?.cluster_id);
+    theirs.filter(|theirs| *theirs != own.to_string()).map_or(Ok(()), |theirs| {
+        let what = format!("the log belongs to cluster {own}, but --join reaches cluster {theirs}");
+        Err(client::Error::new(Code::WrongCluster, what))
+    })
+}
+
+/// The leader would take the directory of a forgotten node for a new one.
+fn check_not_forgotten(node: NodeId, view: &ClusterView) -> Result<(), client::Error> {
+    if view.joined_changes == 0 || !is_forgotten_among(node, &view.addresses) {
+        return Ok(());
+    }
+    Err(client::Error::new(Code::NodeRemoved, format!("{node} was removed")))
 }
 
 /// What the cluster says, with the node itself as it knows itself.

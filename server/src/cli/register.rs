@@ -40,7 +40,7 @@ pub(crate) struct RegisterArgs {
     register: Secret,
     /// File with the register password (default: the variable MILLRACE_REGISTER_PASSWORD).
     #[arg(long, value_name = "FILE")]
-    register_password_file: Option<PathBuf>,
+    pub(super) register_password_file: Option<PathBuf>,
     /// CA that signed the register server's certificate (PEM); enables TLS.
     #[arg(long, value_name = "FILE")]
     register_tls_ca: Option<PathBuf>,

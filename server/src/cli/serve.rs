@@ -17,7 +17,7 @@ use clap::{Args, ValueEnum};
 use cli_support::layout::ADDRESS_FILE;
 use cli_support::{toml_file, units};
 use common::Halt;
-use common::internal::MemoryBudget;
+use common::internal::{FeatureLevel, MemoryBudget};
 use common::transport::tls::internal::FileVersions;
 use common::transport::tls::{Identity, ServerTls};
 use futures_util::FutureExt;
@@ -96,6 +96,10 @@ pub(crate) struct ServeArgs {
     /// Sets a knob, overriding --config; see `millrace knobs`.
     #[arg(long = "knob", value_name = "NAME=VALUE", value_parser = parse_knob)]
     pub(crate) knobs: Vec<(String, u64)>,
+    /// Keeps the cluster's feature level from rising above this one, so that a downgrade stays possible.
+    /// Level 4 is that of release 0.4.
+    #[arg(long, value_name = "LEVEL", value_parser = parse_feature_level)]
+    hold_feature_level: Option<FeatureLevel>,
     /// Records every transaction's ranges and verdict, for `millrace audit`. Use it on all nodes or on
     /// none. The knobs audit_bytes_max and audit_age_ms set the retention.
     #[arg(long)]
@@ -173,6 +177,12 @@ fn parse_knob(text: &str) -> Result<(String, u64), String> {
     let (name, value) = text.split_once('=').ok_or("NAME=VALUE")?;
     let value = value.replace('_', "").parse().map_err(|error| format!("{value}: {error}"))?;
     Ok((name.to_owned(), value))
+}
+
+fn parse_feature_level(text: &str) -> Result<FeatureLevel, String> {
+    let levels = FeatureLevel::STORED_MIN..=FeatureLevel::CURRENT;
+    let level = text.parse().ok().map(FeatureLevel).filter(|level| levels.contains(level));
+    level.ok_or_else(|| format!("expected a number from {} to {}", levels.start(), levels.end()))
 }
 
 fn parse_memory(text: &str) -> Result<MemoryBudget, String> {
@@ -267,6 +277,8 @@ impl ServeArgs {
             api: self.api.options(),
             retention_pass: Duration::from_secs(self.retention_seconds),
             register,
+            register_password_file: self.register.register_password_file.clone(),
+            feature_level_max: self.hold_feature_level.unwrap_or(FeatureLevel::CURRENT),
             place,
         })
     }

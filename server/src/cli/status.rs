@@ -58,6 +58,10 @@ fn status_text(status: &Status) -> String {
         ),
     ]);
     lines.extend(status.cluster.iter().flat_map(cluster_lines));
+    lines.extend(status.identity.iter().filter_map(|identity| {
+        let id = escaped(identity.cluster_id.as_ref()?);
+        Some(format!("identity  {id}, feature level {}", identity.feature_level?))
+    }));
     lines.push(register_line(status.register.as_ref()));
     lines.extend(log_lines(log));
     for overdue in status.retention.iter().flat_map(|retention| &retention.overdue) {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use common::internal::FeatureLevel;
 use common::message::{Changes, FindChanges};
 use common::{Code, Cx, Endpoint, Epoch, RequestId, StreamId, Version, WallTime};
 
@@ -34,8 +35,8 @@ impl Session {
         (watch.unknown_through <= after).then(|| watch.changed.keys().copied().collect())
     }
 
-    pub(crate) fn all_speak(&self, protocol: u16) -> bool {
-        self.cluster.all_speak(protocol)
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.cluster.feature_level()
     }
 
     /// Returns `false` if no log server is connected.

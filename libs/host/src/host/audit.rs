@@ -1,6 +1,7 @@
 //! The retention enforcer's work on the audit stream: trims it, and notices nodes that audit differently.
 //!
-//! Every node that writes audit records trims by its own limits. A node without `--audit` never trims, so a
+//! Every node that writes audit records trims by its own size limit and the cluster's age limit.
+//! A node without `--audit` never trims, so a
 //! forgotten option loses no records.
 
 use std::time::Duration;
@@ -8,8 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use client::async_client::Client;
 use common::ages::VersionAges;
+use common::internal::{Setting, Settings};
 use common::message::{ClusterView, Place, StreamState};
 use common::{Epoch, Knobs, NodeId, StreamId, Version};
+use tokio::sync::watch;
 
 /// Settings, and state between passes.
 #[derive(Clone, Debug)]
@@ -17,19 +20,23 @@ pub(super) struct AuditRetention {
     node: NodeId,
     is_on: bool,
     bytes_max: u64,
-    age: Duration,
+    settings: watch::Receiver<Settings>,
     differs: bool,
     /// The epoch and read version of the last pass.
     last_seen: (Epoch, Version),
 }
 
 impl AuditRetention {
-    pub(super) const fn new(node: NodeId, knobs: &Knobs) -> Self {
+    pub(super) const fn new(
+        node: NodeId,
+        knobs: &Knobs,
+        settings: watch::Receiver<Settings>,
+    ) -> Self {
         Self {
             node,
             is_on: knobs.audit != 0,
             bytes_max: knobs.audit_bytes_max,
-            age: Duration::from_millis(knobs.audit_age_ms),
+            settings,
             differs: false,
             last_seen: (Epoch::ZERO, Version::ZERO),
         }
@@ -60,8 +67,9 @@ impl AuditRetention {
             return Ok(());
         }
         let mut through = Version::ZERO;
-        if !self.age.is_zero() {
-            through = ages.older_than(self.age);
+        let age_ms = self.settings.borrow().value(Setting::AuditAgeMs);
+        if let Some(age_ms) = age_ms.filter(|ms| *ms < u64::MAX) {
+            through = ages.older_than(Duration::from_millis(age_ms));
         }
         if self.bytes_max > 0 && state.bytes > self.bytes_max {
             let place = Place::Bytes(self.bytes_max);

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use common::Knobs;
+use common::internal::FeatureLevel;
 use common::transport::tls::ServerTls;
 use common::transport::tls::internal::FileVersions;
 use logserver::driver::Options as DriverOptions;
@@ -22,6 +23,10 @@ pub struct Config {
     pub place: Option<Place>,
     /// `None` for a node that has joined.
     pub register: Option<RegisterOptions>,
+    /// It is read again before each use of the register.
+    pub register_password_file: Option<PathBuf>,
+    /// The highest level that this node lets the cluster reach.
+    pub feature_level_max: FeatureLevel,
     /// How long the loop may poll for work before it sleeps.
     pub idle_poll: Duration,
 

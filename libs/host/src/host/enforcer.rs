@@ -28,6 +28,7 @@ use client::internal::{LogSpace, TemporaryDirectory};
 use client::internal::{take_ledger_changes, unseen_streams};
 use client::snapshot::TableCompactor;
 use common::internal::LedgerReplica;
+use common::internal::Settings;
 use common::message::ReadLedger;
 use common::retention::{CURSORS_MAX, Expiry};
 use common::{Code, Endpoint, Halt, NodeId, Refusal, StreamId, Version};
@@ -90,6 +91,7 @@ pub(super) struct Enforcer {
     passes: Option<Passes>,
     running: Option<(Arc<Mutex<Report>>, Worker)>,
     lookups: Forwarded<ReadLedger>,
+    settings: watch::Sender<Settings>,
     space: tables::SharedSpace,
 }
 
@@ -121,6 +123,7 @@ impl Enforcer {
     ) -> Self {
         let (lookups, queues) = Forwarded::new("lookups in the ledger");
         let described_max = config.knobs.pull_streams_max.clamp(1, DESCRIBED_MAX) as usize;
+        let settings = watch::Sender::default();
         let passes = Passes {
             node,
             cluster,
@@ -130,7 +133,7 @@ impl Enforcer {
             compaction_lag_max: config.archive.as_ref().map(|archive| archive.purge_interval),
             temporary_directory: tables::temporary_directory(config),
             ages,
-            audit: AuditRetention::new(node, &config.knobs),
+            audit: AuditRetention::new(node, &config.knobs, settings.subscribe()),
             purge: Purge::new(described_max),
             due: DueStreams::new(described_max),
             abandoned: Abandoned::new(&config.knobs, described_max),
@@ -139,7 +142,7 @@ impl Enforcer {
             space: Default::default(),
             report: Arc::default(),
         };
-        Self { space: passes.space.clone(), passes: Some(passes), running: None, lookups }
+        Self { space: passes.space.clone(), passes: Some(passes), running: None, lookups, settings }
     }
 
     pub(super) fn note_space(&self, logs: LogSpace) {
@@ -164,6 +167,10 @@ impl Service for Enforcer {
             Err(error) => tracing::error!("retention is not enforced: {error:#}"),
         }
         Ok(())
+    }
+
+    fn apply_settings(&mut self, settings: &Settings) {
+        self.settings.send_replace(settings.clone());
     }
 
     fn poll_event(&mut self, cx: &mut task::Context<'_>) -> Option<ServiceEvent> {

@@ -48,6 +48,10 @@ impl Machine {
         &self.knobs
     }
 
+    pub(super) const fn set_id_life(&mut self, versions: u64) {
+        self.knobs.id_life_versions = versions;
+    }
+
     pub(super) const fn rng(&mut self) -> &mut Prng {
         &mut self.rng
     }

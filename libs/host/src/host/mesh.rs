@@ -23,8 +23,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::joined::{JoinedNode, JoinedNodes, NodeCard};
-use common::message::NodeHello;
+use common::joined::NodeCard;
+use common::message::{NodeAddress, NodeHello};
 use common::transport::tls::{TlsError, Voucher};
 use common::transport::{CloseCode, CloseReason, ConnectError, ConnectFailure};
 use common::wire::{FRAME_BYTES_MAX, PROTOCOL, PROTOCOL_MIN, negotiate};
@@ -146,15 +146,16 @@ impl Mesh {
         }
     }
 
-    /// Takes in who has joined. One that has moved is dialed where it is now.
-    pub(super) fn take_joined(&mut self, joined: &JoinedNodes) {
-        let others = joined.nodes().iter().filter(|joined| joined.node != self.me.node);
-        for JoinedNode { node, card } in others {
+    /// Takes the list of all nodes. One that has moved is dialed where it is now.
+    pub(super) fn set_nodes(&mut self, nodes: &[NodeAddress]) {
+        self.links.retain(|node, _| nodes.iter().any(|known| known.node == *node));
+        let others = nodes.iter().filter(|known| known.node != self.me.node);
+        for NodeAddress { node, address, label, tls_name } in others {
             let known = DefinedNode {
                 id: *node,
-                address: card.address.clone(),
-                label: card.label.clone(),
-                tls_name: card.tls_name.clone(),
+                address: address.clone(),
+                label: label.clone(),
+                tls_name: tls_name.clone(),
                 identity: None,
             };
             match self.links.get_mut(node) {
@@ -163,6 +164,11 @@ impl Mesh {
             }
         }
         self.note_successors();
+    }
+
+    /// A dial or a connection can outlast its node's membership.
+    pub(super) fn has(&self, node: NodeId) -> bool {
+        self.links.contains_key(&node)
     }
 
     /// Verifies further hellos against a reloaded CA.
@@ -522,7 +528,6 @@ fn refusal_of(error: &ConnectError) -> Refusal {
 mod tests {
     use std::path::Path;
 
-    use common::joined::DiskId;
     use common::transport::tls::{certificates, make_development_cluster};
 
     use super::*;
@@ -635,25 +640,24 @@ mod tests {
     #[test]
     fn whoever_lost_its_address_to_a_later_node_is_not_dialed() {
         let mut rig = rig();
-        let joins = |node: u64, address: &str| {
-            let card = NodeCard {
-                disk: DiskId(node),
+        let mut nodes = rig.mesh.place.addresses();
+        let mut joins = |node: u64, address: &str| {
+            nodes.push(NodeAddress {
+                node: NodeId(node),
                 address: address.to_owned(),
                 label: String::new(),
                 tls_name: format!("node-{node}"),
-            };
-            let mut membership = common::membership::Membership::default();
-            membership.join(card, &[NodeId(node - 1)]);
-            membership.joined
+            });
+            nodes.clone()
         };
         let due = |rig: &mut Rig| -> Vec<u64> {
             let far = Instant::now() + Duration::from_secs(9);
             rig.mesh.take_due(far).into_iter().map(|dial| dial.node.0).collect()
         };
-        rig.mesh.take_joined(&joins(4, "127.0.0.1:7003"));
+        rig.mesh.set_nodes(&joins(4, "127.0.0.1:7003"));
         assert_eq!(due(&mut rig), [1, 4], "3 was there, and 4 is");
         // This node itself sits where 1 did, and does not knock at itself.
-        rig.mesh.take_joined(&joins(5, "127.0.0.1:7001"));
+        rig.mesh.set_nodes(&joins(5, "127.0.0.1:7001"));
         assert_eq!(due(&mut rig), [5]);
     }
 

@@ -11,6 +11,7 @@ mod catalog_file;
 mod certificate;
 mod config;
 mod credentials;
+mod damage_file;
 mod deletions;
 mod directory;
 mod disk;
@@ -83,4 +84,6 @@ pub mod internal {
     pub use super::rejoin::RefusedNode;
     pub use super::services::Listeners;
     pub use super::shell::Shell;
+    pub use crate::identity::register_copy::{read_register_copy, write_register_copy};
+    pub use crate::identity::transfer_directory;
 }

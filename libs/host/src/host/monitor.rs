@@ -124,6 +124,10 @@ impl Monitor {
     }
 
     fn take_links(&mut self, own: &Status) {
+        let is_member = |node: &String| own.links().iter().any(|link| link.node == *node);
+        self.heard.retain(|node, _| is_member(node));
+        self.clock_offsets_ms.retain(|node, _| is_member(node));
+        self.asked_ms.retain(|node, _| is_member(&node.to_string()));
         let up = own.links().iter().filter(|link| link.is_up());
         let ids = up.filter_map(|link| node_id(&link.node));
         self.polled = ids.map(|id| (id, self.polled.get(&id).copied().flatten())).collect();

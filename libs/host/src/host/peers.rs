@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::Bytes;
-use common::internal::MemoryBudget;
+use common::internal::{FeatureLevel, MemoryBudget};
 use common::joined::NODE_ID_MAX;
 use common::message::{CommitOutcome, CommitReply, Hello, Refused};
 use common::transport::{CloseCode, Connection, ConnectionId, Lane, SendError, Transport};
@@ -180,12 +180,6 @@ impl Peers {
         Some(&self.connections.get(self.by_peer.get(&peer)?)?.connection)
     }
 
-    /// A linked node that does not speak `protocol`.
-    pub(super) fn node_below(&self, protocol: u16) -> Option<NodeId> {
-        let old = |known: &&Known| !known.is_client && known.protocol < protocol;
-        self.connections.values().filter(old).find_map(|known| Some(known.peer?.node))
-    }
-
     pub(super) fn insert(&mut self, known: Known) {
         let twin = self.connections.insert(known.connection.id(), known);
         assert!(twin.is_none(), "connections have names of their own");
@@ -274,27 +268,14 @@ impl Peers {
         self.waiting_hellos.take().unwrap_or_default()
     }
 
-    /// A node whose last release lacks a feature that the commit turns on, and that feature.
-    pub(super) fn node_too_old_for(
-        &self,
-        request: &common::message::CommitRequest,
-    ) -> Option<(NodeId, &'static str)> {
-        let (&node, &protocol) =
-            self.last_protocols.iter().min_by_key(|(_, protocol)| **protocol)?;
-        if protocol < wire::ZSTD_PROTOCOL && common::transaction::changes_compression(request) {
-            return Some((node, "compression"));
-        }
-        (protocol < wire::SCHEMA_PROTOCOL && common::internal::creates_typed(request))
-            .then_some((node, "typed tables"))
+    /// That of the oldest release that a node has last been linked with.
+    pub(super) fn lowest_feature_level(&self) -> FeatureLevel {
+        FeatureLevel::of_protocol(self.last_protocols.values().copied().fold(PROTOCOL, u16::min))
     }
 
-    /// Whether these nodes and all linked ones are known to speak `protocol`.
-    pub(super) fn all_speak(&self, nodes: impl Iterator<Item = NodeId>, protocol: u16) -> bool {
-        // The ids of nodes are below those of clients.
-        let linked =
-            self.by_peer.keys().map(|peer| peer.node).take_while(|node| node.0 <= NODE_ID_MAX);
-        let mut others = nodes.chain(linked).filter(|node| *node != self.me.node);
-        others.all(|node| self.last_protocols.get(&node) >= Some(&protocol))
+    /// Whether [`Self::lowest_feature_level`] covers these nodes.
+    pub(super) fn has_met(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
+        nodes.all(|node| node == self.me.node || self.last_protocols.contains_key(&node))
     }
 
     fn client_count(&self) -> usize {

@@ -9,7 +9,7 @@
 //! Dropping [`RegisterThread`] cancels a request to a server, and waits for a write to a file.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
 use crate::clock::elapsed_ms;
-use crate::register::{Register, RegisterOptions, RegisterUrl};
+use crate::register::{Register, RegisterOptions, RegisterUrl, Secret};
 use crate::worker::Worker;
 
 /// Requests that wait; the leader has one at a time, and gives a few up while a server hangs.
@@ -76,7 +76,13 @@ pub(super) struct Ended;
 
 impl RegisterThread {
     /// Opens the register and starts its thread.
-    pub(super) fn start(options: &RegisterOptions, directory: &Path) -> Result<Self> {
+    pub(super) fn start(
+        options: &RegisterOptions,
+        password_file: Option<PathBuf>,
+        directory: &Path,
+    ) -> Result<Self> {
+        // A pipe can be read only once.
+        let password_file = password_file.filter(|path| path.is_file());
         let register = Register::open(options, directory)?;
         let place = match &register {
             Register::Postgres(postgres) => postgres.url().to_string(),
@@ -89,7 +95,7 @@ impl RegisterThread {
         // The file answers from memory.
         let probe = if options.url == RegisterUrl::File { None } else { Some(PROBE_INTERVAL) };
         let _worker = Worker::start("register", async move || {
-            serve(register, asked, answered, probe, &shared).await;
+            serve(register, password_file, asked, answered, probe, &shared).await;
         })?;
         let kind = options.url.kind();
         Ok(Self { requests, answers, refusals: VecDeque::new(), kind, place, history, _worker })
@@ -146,6 +152,7 @@ impl RegisterThread {
 
 async fn serve(
     mut register: Register,
+    password_file: Option<PathBuf>,
     mut asked: mpsc::Receiver<RegisterRequest>,
     answered: mpsc::Sender<RegisterAnswer>,
     probe: Option<Duration>,
@@ -157,10 +164,16 @@ async fn serve(
         history.probed = probed;
     };
     loop {
+        // While the file is being replaced, the last password stays.
+        let password =
+            password_file.as_deref().and_then(|path| Secret::load(Some(path), "").ok()?);
+        if let Some(password) = password.filter(|password| !password.reveal().is_empty()) {
+            register.set_password(&password);
+        }
         let request = tokio::select! {
             biased;
             request = asked.recv() => request,
-            // A read that is dropped half-way has done nothing.
+            // A probe that is dropped half-way has changed nothing.
             outcome = look_after(&mut register, probe) => {
                 match &outcome {
                     RegisterOutcome::Value(_, value) => take(&outcome, Some(value.clone())),
@@ -244,7 +257,7 @@ mod tests {
             let port = silent.local_addr().unwrap().port();
             let url = format!("postgres://me:hunter2@127.0.0.1:{port}/db?timeout_ms=60000");
             let options = RegisterOptions::new(url.parse().unwrap());
-            let mut register = RegisterThread::start(&options, Path::new("")).unwrap();
+            let mut register = RegisterThread::start(&options, None, Path::new("")).unwrap();
             // One is being asked and as many as may wait are waiting; the next are refused.
             for id in 0..REQUESTS_MAX as u64 + 3 {
                 assert!(register.ask(RegisterRequest { id, op: RegisterOp::Read }).is_ok());
@@ -264,7 +277,7 @@ mod tests {
         run(async {
             let directory = tempfile::tempdir().unwrap();
             let mut register =
-                RegisterThread::start(&RegisterOptions::default(), directory.path()).unwrap();
+                RegisterThread::start(&RegisterOptions::default(), None, directory.path()).unwrap();
             for id in 0..3 {
                 assert!(register.ask(RegisterRequest { id, op: RegisterOp::Read }).is_ok());
             }
@@ -280,7 +293,7 @@ mod tests {
             drop(gone);
             let url = format!("postgres://me:hunter2@127.0.0.1:{port}/db");
             let options = RegisterOptions::new(url.parse().unwrap());
-            let mut register = RegisterThread::start(&options, directory.path()).unwrap();
+            let mut register = RegisterThread::start(&options, None, directory.path()).unwrap();
             assert!(register.ask(RegisterRequest { id: 7, op: RegisterOp::Read }).is_ok());
             let answer = register.answer().await;
             assert!(matches!(answer.outcome, RegisterOutcome::Unavailable(_)), "{answer:?}");

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
+use common::internal::FeatureLevel;
 use common::transport::tls::ServerTls;
 use common::{Halt, Knobs};
 use futures_util::future::LocalBoxFuture;
@@ -174,6 +175,8 @@ fn config(options: &HostOptions, serve: &ServeOptions) -> Config {
         watched_files: Vec::new(),
         kafka: None,
         kafka_takes_either: false,
+        register_password_file: None,
+        feature_level_max: FeatureLevel::CURRENT,
         api: None,
     }
 }

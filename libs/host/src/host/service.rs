@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use common::archive::Response;
+use common::internal::Settings;
 use common::{Endpoint, Halt, Message};
 use kafka_listener::Users;
 use node::ArchiveRequestId;
@@ -31,6 +32,9 @@ pub(super) trait Service {
 
     /// Applies if the service uses SASL.
     fn replace_users(&mut self, _users: &Users) {}
+
+    /// Called before [`Service::serve`], and when the cluster's settings may have changed.
+    fn apply_settings(&mut self, _settings: &Settings) {}
 
     /// Fills in its part of the status.
     fn report(&self, _status: &mut Status) {}

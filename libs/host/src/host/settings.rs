@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use common::internal::{self, Setting};
 use common::transport::tls::{self, ServerTls, TlsError};
 use kafka_listener::Users;
 
@@ -15,18 +16,32 @@ pub(super) fn at_start(config: &Config) -> Settings {
     let knobs = &config.knobs;
     let knobs = [
         ("audit", knobs.audit),
-        ("id_life_versions", knobs.id_life_versions),
         ("key_bytes_max", knobs.key_bytes_max),
         ("life_versions", knobs.life_versions),
         ("transaction_bytes_max", knobs.transaction_bytes_max),
         ("versions_per_second", knobs.versions_per_second),
     ];
+    let stored = for_cluster(config);
+    let all = knobs.into_iter().chain(stored.by_name());
     let mut settings =
-        Settings::from(knobs.map(|(name, value)| (name.to_owned(), value.to_string())));
+        Settings::from_iter(all.map(|(name, value)| (name.to_owned(), value.to_string())));
     let file = config.place.as_ref().and_then(|place| place.checksum);
     settings.extend(file.map(|checksum| ("cluster_file".to_owned(), format!("{checksum:08x}"))));
     settings.extend(config.kafka.iter().flat_map(|kafka| &kafka.users).map(of_users));
     settings
+}
+
+/// This node's values of the settings that the cluster stores.
+pub(super) fn for_cluster(config: &Config) -> internal::Settings {
+    let knobs = &config.knobs;
+    let grace_ms = config.archive.as_ref().map(|archive| archive.purge_interval.as_millis() as u64);
+    let audit_age_ms = if knobs.audit_age_ms == 0 { u64::MAX } else { knobs.audit_age_ms };
+    let values = [
+        (Setting::ArchivePurgeIntervalMs, grace_ms),
+        (Setting::AuditAgeMs, (knobs.audit != 0).then_some(audit_age_ms)),
+        (Setting::IdLifeVersions, Some(knobs.id_life_versions)),
+    ];
+    values.into_iter().filter_map(|(setting, value)| Some((setting, value?))).collect()
 }
 
 pub(super) fn of_authorities(tls: &ServerTls) -> Result<Settings, TlsError> {

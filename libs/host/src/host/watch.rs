@@ -56,6 +56,14 @@ impl Watches {
         }
     }
 
+    /// Drops the watches of nodes that are gone for good.
+    pub(super) fn retain(&mut self, mesh: &Mesh) {
+        self.0.retain(|node, watch| {
+            !matches!(watch.state, State::Paused { .. })
+                || mesh.nodes().any(|known| known.id == *node)
+        });
+    }
+
     pub(super) fn dial_due(&mut self, now: Instant, peers: &Peers, mesh: &Mesh, network: &Network) {
         let is_due = |watch: &&Watch| {
             matches!(watch.state, State::Paused { until } if until <= now)

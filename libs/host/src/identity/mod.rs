@@ -1,7 +1,7 @@
 //! Who a node is: an id and a cluster for good, and a number for each life, in one small file.
 //!
 //! ```text
-//! millrace 1          format
+//! millrace 1          format; 2 from feature level 5 on, which stops earlier releases
 //! node 9f3c...        16 hex digits, drawn once
 //! incarnation 12      grows by one at each start
 //! cluster orders      once it has served there
@@ -16,6 +16,7 @@
 //! higher one all the same, `rejoin` corrects it.
 
 mod adopted;
+pub(crate) mod register_copy;
 
 use std::fs;
 use std::path::Path;
@@ -23,6 +24,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use common::disk::File;
 use common::joined::NODE_ID_MAX;
+use common::register::RegisterState;
 use common::{Code, Incarnation, NodeId, Peer, Refusal};
 use logserver::format::meta::node_of;
 
@@ -34,7 +36,8 @@ use crate::small_file::{self, Stored};
 const LOG_TARGET: &str = "millrace_host::host::identity";
 
 const FILE: &str = "identity";
-const FORMAT: u64 = 1;
+const FORMAT_MIN: u64 = 1;
+const FORMAT: u64 = 2;
 /// Incarnations stay below this, so that counting on never overflows.
 const INCARNATION_LIMIT: u64 = 1 << 62;
 
@@ -49,6 +52,7 @@ pub(crate) enum Claim<'a> {
 
 /// What the file says.
 struct Identity {
+    format: u64,
     peer: Peer,
     /// None before it has served there.
     cluster: Option<String>,
@@ -74,14 +78,18 @@ pub(crate) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
         (Stored::Intact(old), Claim::Defined(node, _))
             if old.peer.node != node && owner == Some(node) =>
         {
-            Identity { cluster: old.cluster, ..rebuild(directory, claim, owner)? }
+            Identity {
+                cluster: old.cluster,
+                format: old.format,
+                ..rebuild(directory, claim, owner)?
+            }
         }
         (Stored::Intact(old), _) => old,
         (Stored::Missing, Claim::Fresh(id) | Claim::Defined(NodeId(id), _))
             if owner.is_none() && !has_segments(directory) =>
         {
             let peer = Peer { node: NodeId(id), incarnation: Incarnation::ZERO };
-            Identity { peer, cluster: None }
+            Identity::new(peer)
         }
         (Stored::Missing | Stored::Damaged, _) => rebuild(directory, claim, owner)?,
     };
@@ -115,10 +123,22 @@ pub fn create_identity(directory: &Path) -> Result<NodeId> {
 /// When the file can't be read or written.
 pub fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
     match Identity::read(directory)? {
-        Stored::Intact(Identity { peer, cluster: None }) => {
-            Identity { peer, cluster: Some(cluster.to_owned()) }.write(directory)
+        Stored::Intact(old @ Identity { cluster: None, .. }) => {
+            Identity { cluster: Some(cluster.to_owned()), ..old }.write(directory)
         }
         _ => Ok(()),
+    }
+}
+
+/// Makes a copied directory that of a node in the file of a new cluster. It can be repeated after a crash.
+pub fn transfer_directory(directory: &Path, cluster: &str, register: &RegisterState) -> Result<()> {
+    crate::member::remove(directory)?;
+    if let Stored::Intact(old) = Identity::read(directory)? {
+        Identity { cluster: Some(cluster.to_owned()), ..old }.write(directory)?;
+    }
+    match directory.join("log").try_exists()? {
+        true => register_copy::write_register_copy(directory, register),
+        false => Ok(()),
     }
 }
 
@@ -150,7 +170,7 @@ pub fn adopt_log(directory: &Path, node: NodeId) -> Result<()> {
         Stored::Intact(old) => old.peer.incarnation,
         _ => Incarnation(wall().0 / 1000),
     };
-    Identity { peer: Peer { node, incarnation }, cluster: None }.write(directory)
+    Identity::new(Peer { node, incarnation }).write(directory)
 }
 
 /// The id that the log files of `node` carry.
@@ -171,6 +191,15 @@ pub(crate) fn continue_after(directory: &Path, used: Incarnation) -> Result<()> 
     identity.write(directory)
 }
 
+fn raise_format(directory: &Path) -> Result<()> {
+    match Identity::read(directory)? {
+        Stored::Intact(old) if old.format < FORMAT => {
+            Identity { format: FORMAT, ..old }.write(directory)
+        }
+        _ => Ok(()),
+    }
+}
+
 fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<Identity> {
     let path = directory.join(FILE);
     let what = format!("{} is missing or damaged", path.display());
@@ -187,7 +216,7 @@ fn rebuild(directory: &Path, claim: Claim<'_>, owner: Option<NodeId>) -> Result<
     };
     tracing::warn!(target: LOG_TARGET, code = "identity_repaired", "{what}: rebuilding it for {node}");
     let incarnation = Incarnation(wall().0 / 1000);
-    Ok(Identity { peer: Peer { node, incarnation }, cluster: None })
+    Ok(Identity::new(Peer { node, incarnation }))
 }
 
 /// The node that the log belongs to.
@@ -211,6 +240,10 @@ fn has_segments(directory: &Path) -> bool {
 }
 
 impl Identity {
+    const fn new(peer: Peer) -> Self {
+        Self { format: FORMAT_MIN, peer, cluster: None }
+    }
+
     fn read(directory: &Path) -> Result<Stored<Self>> {
         small_file::read(&directory.join(FILE), |bytes| {
             let text = String::from_utf8_lossy(bytes);
@@ -221,21 +254,23 @@ impl Identity {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut lines = text.lines().skip(1);
+        let mut lines = text.lines();
         let mut field = |name: &str| lines.next()?.strip_prefix(name);
+        let format = field("millrace ")?.parse().ok().filter(|format| *format >= FORMAT_MIN)?;
         let node = NodeId(u64::from_str_radix(field("node ")?, 16).ok()?);
         let incarnation = Incarnation(field("incarnation ")?.parse().ok()?);
         let cluster = field("cluster ").map(str::to_owned);
         // A damaged line break must not turn the checksum into part of the cluster's name.
         let has_checksum = text.contains("checksum ");
-        let identity = Self { peer: Peer { node, incarnation }, cluster };
+        let identity = Self { format, peer: Peer { node, incarnation }, cluster };
         let expected = if has_checksum { identity.text() } else { identity.fields() };
         (text == expected && incarnation.0 < INCARNATION_LIMIT).then_some(identity)
     }
 
     fn fields(&self) -> String {
         let Peer { node: NodeId(node), incarnation: Incarnation(incarnation) } = self.peer;
-        let mut text = format!("millrace {FORMAT}\nnode {node:016x}\nincarnation {incarnation}\n");
+        let format = self.format;
+        let mut text = format!("millrace {format}\nnode {node:016x}\nincarnation {incarnation}\n");
         if let Some(cluster) = &self.cluster {
             text += &format!("cluster {cluster}\n");
         }

@@ -210,6 +210,14 @@ impl Member {
     }
 }
 
+/// For a node that becomes one of a cluster file.
+pub(crate) fn remove(directory: &Path) -> Result<()> {
+    for path in [COPY, FILE].map(|name| directory.join(name)).iter().filter(|path| path.exists()) {
+        std::fs::remove_file(path).with_context(|| path.display().to_string())?;
+    }
+    Ok(())
+}
+
 fn parse(bytes: &[u8]) -> Result<Option<Member>> {
     let Ok(json) = serde_json::from_slice::<Value>(bytes) else { return Ok(None) };
     small_file::check_format(json["format"].as_u64(), FORMAT.into())?;

@@ -51,6 +51,7 @@ pub struct EtcdRegister {
     /// The server that is asked first: the last one that answered.
     first: usize,
     options: ConnectOptions,
+    user: Option<String>,
     key: String,
     timeout: Duration,
     client: Option<Client>,
@@ -100,6 +101,7 @@ impl EtcdRegister {
             endpoints: endpoints.collect(),
             first: 0,
             options,
+            user: url.user.clone(),
             key,
             timeout: url.timeout()?,
             client: None,
@@ -130,11 +132,25 @@ impl EtcdRegister {
         outcome
     }
 
-    /// A read that does not change what the next compare-and-set expects.
+    /// A read that does not change what the next compare-and-set expects. It fails while a write would.
     pub(super) async fn probe(&mut self) -> RegisterOutcome {
-        match self.look(Instant::now() + self.timeout).await {
-            Ok((revision, bytes)) => RegisterOutcome::Value(revision, bytes),
-            Err(failure) => RegisterOutcome::Unavailable(failure),
+        let deadline = Instant::now() + self.timeout;
+        let (revision, bytes) = match self.look(deadline).await {
+            Ok(seen) => seen,
+            Err(failure) => return RegisterOutcome::Unavailable(failure),
+        };
+        // No key has this version, but etcd checks permissions and its space alarm before it compares.
+        match self.write(deadline, Revision(i64::MAX.cast_unsigned()), bytes.clone()).await {
+            RegisterOutcome::Unavailable(what) | RegisterOutcome::Indeterminate(what) => {
+                RegisterOutcome::Unavailable(what)
+            }
+            _ => RegisterOutcome::Value(revision, bytes),
+        }
+    }
+
+    pub(super) fn set_password(&mut self, password: &Secret) {
+        if let Some(user) = &self.user {
+            self.options = self.options.clone().with_user(user, password.reveal());
         }
     }
 

@@ -145,7 +145,18 @@ impl Register {
         }
     }
 
-    /// A read for health checks: no later compare-and-set depends on its result.
+    /// Applies from the next connection on.
+    pub(crate) fn set_password(&mut self, password: &Secret) {
+        match self {
+            Self::Postgres(register) => register.set_password(password),
+            #[cfg(feature = "etcd")]
+            Self::Etcd(register) => register.set_password(password),
+            Self::File(_) | Self::SharedFile(_) => {}
+        }
+    }
+
+    /// A read for health checks, which also tries a write that changes nothing. No later compare-and-set
+    /// depends on its result.
     pub async fn probe(&mut self) -> RegisterOutcome {
         match self {
             Self::Postgres(register) => register.probe().await,

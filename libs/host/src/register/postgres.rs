@@ -42,7 +42,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Error, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::{RegisterOptions, RegisterSetupError, RegisterUrl, ServerUrl, describe};
+use super::{RegisterOptions, RegisterSetupError, RegisterUrl, Secret, ServerUrl, describe};
 
 /// How often a read is tried: the first connection may have been dead for long.
 const READ_ATTEMPTS: usize = 2;
@@ -64,6 +64,11 @@ const SETTINGS: &str = "SELECT set_config('statement_timeout', '0', false), \
 const READ: &str = "SELECT revision, value FROM millrace_register WHERE name = $1";
 const LACKS_STANDBY: &str = "SELECT 1 WHERE current_setting('synchronous_standby_names') <> '' \
      AND NOT EXISTS (SELECT 1 FROM pg_stat_replication)";
+/// Rolled back, so it never waits for a standby with the row locked. `NAME` is replaced by hex digits,
+/// because one request with several statements takes no parameters.
+const TRIAL_WRITE: &str = "BEGIN; UPDATE millrace_register SET revision = revision, value = value \
+     WHERE name IN (SELECT name FROM millrace_register \
+     WHERE name = convert_from(decode('NAME', 'hex'), 'UTF8') FOR UPDATE SKIP LOCKED); ROLLBACK";
 const FIRST_WRITE: &str = "INSERT INTO millrace_register (name, revision, value) \
      VALUES ($1, $2, $3) ON CONFLICT (name) DO NOTHING RETURNING revision";
 const WRITE: &str = "UPDATE millrace_register SET revision = $2, value = $3 \
@@ -160,21 +165,34 @@ impl PostgresRegister {
         outcome
     }
 
-    /// A read that does not change what the next compare-and-set expects. It fails while a write would wait
-    /// for a standby.
+    /// A read that does not change what the next compare-and-set expects. It fails while a write would.
     pub(super) async fn probe(&mut self) -> RegisterOutcome {
         let deadline = Instant::now() + self.timeout;
         let outcome = self.read(deadline).await;
-        if let Some(link) = &self.link
-            && let Ok(Ok(rows)) =
-                timeout_at(deadline, link.client.query_typed(LACKS_STANDBY, &[])).await
-            && !rows.is_empty()
-        {
-            return RegisterOutcome::Unavailable(
-                "writes need a synchronous standby, and none is connected".to_owned(),
-            );
+        let Some(link) = &self.link else { return outcome };
+        let name = String::from_iter(self.name.bytes().map(|byte| format!("{byte:02x}")));
+        let trial = async {
+            link.client.batch_execute(&TRIAL_WRITE.replace("NAME", &name)).await?;
+            // The role may lack the right to read that view.
+            Ok::<_, Error>(link.client.query_typed(LACKS_STANDBY, &[]).await.unwrap_or_default())
+        };
+        let failure = match timeout_at(deadline, trial).await {
+            Ok(Ok(rows)) if rows.is_empty() => return outcome,
+            Ok(Ok(_)) => {
+                let what = "writes need a synchronous standby, and none is connected";
+                return RegisterOutcome::Unavailable(what.to_owned());
+            }
+            Ok(Err(error)) => describe(&error),
+            Err(_) => self.silence(),
+        };
+        self.link = None;
+        RegisterOutcome::Unavailable(failure)
+    }
+
+    pub(super) fn set_password(&mut self, password: &Secret) {
+        for server in &mut self.settings.servers {
+            server.config.password(password.reveal());
         }
-        outcome
     }
 
     async fn read(&mut self, deadline: Instant) -> RegisterOutcome {

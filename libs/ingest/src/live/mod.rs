@@ -35,6 +35,7 @@ use std::time::Duration;
 use anyhow::Result;
 use client::async_client::Client;
 use common::Code;
+use common::internal::Feature;
 
 use self::database::{Database, is_interruption};
 pub use self::filter::TableFilter;
@@ -105,9 +106,9 @@ async fn check(
     if options.creates_typed && options.format != Format::Rows {
         return errors::refuse(Code::Malformed, "--typed needs --format rows");
     } else if options.creates_typed {
-        client.handle().require_protocol(common::wire::SCHEMA_PROTOCOL, "--typed").await?;
+        client.handle().require(Feature::Schemas).await?;
     } else if options.embeds_schemas {
-        client.handle().require_protocol(common::wire::SCHEMA_PROTOCOL, "this format").await?;
+        client.handle().require(Feature::Schemas).await?;
     }
     let settings = Settings::new(options, database.origin());
     if let Some(stored) = state::stored_settings(client, &options.source.name).await? {

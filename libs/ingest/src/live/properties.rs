@@ -8,10 +8,9 @@ use client::Transaction;
 use client::async_client::Client;
 use common::StreamId;
 use common::catalog::Catalog;
-use common::internal::Selector;
+use common::internal::{Feature, Selector};
 use common::record::Record;
 use common::schema::{Schema, source_key};
-use common::wire::SCHEMA_PROTOCOL;
 
 use super::database::Table;
 use super::options::{Format, Options};
@@ -31,7 +30,7 @@ pub(super) fn schema_of(table: &Table, options: &Options) -> Schema {
 
 /// Earlier releases keep neither schemas nor marks.
 pub(super) async fn are_supported(client: &Client) -> bool {
-    client.handle().require_protocol(SCHEMA_PROTOCOL, "a schema").await.is_ok()
+    client.handle().require(Feature::Schemas).await.is_ok()
 }
 
 /// The names of the streams that the source has left unfinished.

@@ -11,12 +11,12 @@ pub const POLICY_DIFFERS: &str = "policy_differs";
 /// Commit times come from the leader's clock, so a failover shifts them by the offset.
 const CLOCK_OFFSET_MS_MAX: u64 = 2000;
 
-impl Problems<'_> {
+impl<'a> Problems<'a> {
     pub(super) fn check_settings(&mut self) {
-        let policies = self.differences(|node| {
+        let policies = self.values(|node| {
             Some(node.permissions.as_ref()?.as_ref().map_or("none", |given| &given.policy))
         });
-        if let Some(each) = policies {
+        if let Some(each) = differences(&policies) {
             let what = format!("the nodes' policies differ: {each}");
             self.add(
                 Level::Warning,
@@ -25,16 +25,40 @@ impl Problems<'_> {
                 "Give every node the same --policy file.",
             );
         }
+        let stored = self.cluster.own.identity.as_ref().map(|identity| &identity.settings);
         for name in BTreeSet::from_iter(self.cluster.live().flat_map(|node| node.settings.keys())) {
-            if let Some(each) = self.differences(|node| Some(node.settings.get(name)?)) {
+            let mut values = self.values(|node| Some(node.settings.get(name)?));
+            let mut action =
+                "Give every node the same value or file. A CA file includes its revocations.";
+            if let Some(value) = stored.and_then(|stored| stored.get(name)) {
+                values.entry(value.to_string()).or_default().push("the cluster's record");
+                action = "Give every node the same value. The longest applies until all of them run \
+                    with a shorter one.";
+            }
+            if let Some(each) = differences(&values) {
+                let what = format!("{name} differs: {each}");
+                self.add(Level::Warning, "settings_differ", what, action);
+            }
+        }
+    }
+
+    pub(super) fn check_feature_level(&mut self) {
+        for Status { node, identity, .. } in self.cluster.live() {
+            let Some(identity) = identity else { continue };
+            let held = identity.feature_level_max;
+            if let Some(level) = identity.feature_level.filter(|level| *level > held) {
+                let what =
+                    format!("{node} holds feature level {held}, but the cluster has {level}");
                 let action =
-                    "Give every node the same value or file. A CA file includes its revocations.";
-                self.add(
-                    Level::Warning,
-                    "settings_differ",
-                    format!("{name} differs: {each}"),
-                    action,
-                );
+                    "The level never falls, so do not downgrade. Remove --hold-feature-level.";
+                self.add(Level::Warning, "setting_not_in_force", what, action);
+            }
+            if !identity.feature_level_waits_for.is_empty() {
+                let obstacles = identity.feature_level_waits_for.join(", ");
+                let what = format!("the feature level does not rise: {obstacles}");
+                let action = "To finish the upgrade, run every node with this release and without \
+                    --hold-feature-level. Remove nodes that are gone for good.";
+                self.add(Level::Notice, "upgrade_unfinished", what, action);
             }
         }
     }
@@ -57,15 +81,20 @@ impl Problems<'_> {
         }
     }
 
-    /// Each value with its nodes, if there are several.
-    fn differences(&self, value: impl Fn(&Status) -> Option<&str>) -> Option<String> {
+    /// Each value with its nodes.
+    fn values(&self, value: impl Fn(&Status) -> Option<&str>) -> BTreeMap<String, Vec<&'a str>> {
         let mut nodes = BTreeMap::<_, Vec<&str>>::new();
         for node in self.cluster.live() {
             if let Some(value) = value(node) {
-                nodes.entry(value).or_default().push(&node.node);
+                nodes.entry(value.to_owned()).or_default().push(&node.node);
             }
         }
-        let each = nodes.iter().map(|(value, on)| format!("{value} on {}", on.join(", ")));
-        (nodes.len() > 1).then(|| Vec::from_iter(each).join("; "))
+        nodes
     }
+}
+
+/// Lists the values, if there are several.
+fn differences(values: &BTreeMap<String, Vec<&str>>) -> Option<String> {
+    let each = values.iter().map(|(value, on)| format!("{value} on {}", on.join(", ")));
+    (values.len() > 1).then(|| Vec::from_iter(each).join("; "))
 }

@@ -200,4 +200,9 @@ impl Overview {
 
 fn reaches_register(node: &Status) -> bool {
     node.register.as_ref().is_some_and(|register| register.state != "unreachable")
+        && register_refusal(node).is_none()
+}
+
+fn register_refusal(node: &Status) -> Option<&String> {
+    node.identity.as_ref()?.register_refusal.as_ref()
 }

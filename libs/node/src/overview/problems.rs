@@ -4,7 +4,7 @@ use common::internal::MemoryBudget;
 use common::retention::CURSORS_MAX;
 use status::{LastError, Level, Problem, Retention, Status};
 
-use super::{Overview, reaches_register};
+use super::{Overview, reaches_register, register_refusal};
 
 /// The problem that makes a serving cluster read-only.
 pub(super) const DISK_FULL: &str = "disk_full";
@@ -33,6 +33,7 @@ pub(super) fn find(cluster: &Overview) -> Vec<Problem> {
     cluster.live().for_each(|node| found.check_node(node));
     found.check_archive();
     found.check_settings();
+    found.check_feature_level();
     found.check_clocks();
     found.check_leader();
     found.check_cursors();
@@ -109,6 +110,13 @@ impl Problems<'_> {
     }
 
     fn check_register(&mut self) {
+        for node in self.cluster.candidates() {
+            if let Some(refusal) = register_refusal(node) {
+                let what = format!("{} does not use the register: {refusal}", node.node);
+                let action = "Stop no node until the register is this cluster's again.";
+                self.add(Level::Warning, "register_refused", what, action);
+            }
+        }
         let behind =
             Vec::from_iter(self.cluster.with_old_register().map(|node| node.node.as_str()));
         if !behind.is_empty() {
@@ -118,8 +126,11 @@ impl Problems<'_> {
                 nodes use the same register, and that it accepts writes.";
             self.add(Level::Warning, "register_behind", what, action);
         }
-        let cut_off: Vec<_> =
-            self.cluster.candidates().filter(|node| !reaches_register(node)).collect();
+        let cut_off: Vec<_> = self
+            .cluster
+            .candidates()
+            .filter(|node| !reaches_register(node) && register_refusal(node).is_none())
+            .collect();
         let Some(register) = cut_off.iter().find_map(|node| node.register.as_ref()) else { return };
         let names: Vec<&str> = cut_off.iter().map(|node| node.node.as_str()).collect();
         let error = reason(register.last_error.as_ref());
@@ -127,8 +138,8 @@ impl Problems<'_> {
         let is_cause =
             !self.cluster.own.serving && cut_off.len() == self.cluster.candidates().count();
         let level = if is_cause { Level::Critical } else { Level::Warning };
-        let action =
-            "Check the register, the network to it and the credentials. Every recovery needs it.";
+        let action = "Check that the register accepts writes, the network to it and the credentials. Every \
+                recovery needs it.";
         self.add(level, "register_unreachable", what, action);
     }
 

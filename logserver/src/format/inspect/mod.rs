@@ -46,6 +46,10 @@ pub struct Report {
     pub foreign: Vec<String>,
 }
 
+/// The node keeps this file beside those of the log.
+#[doc(hidden)]
+pub const REGISTER_COPY_FILE: &str = "cluster";
+
 /// One segment.
 #[derive(Clone, Debug)]
 pub struct SegmentReport {
@@ -176,7 +180,7 @@ pub fn inspect(path: &Path) -> io::Result<Report> {
         meta: directory.meta,
         segments,
         spares: directory.spares,
-        foreign: directory.foreign,
+        foreign: directory.foreign.into_iter().filter(|name| name != REGISTER_COPY_FILE).collect(),
     })
 }
 

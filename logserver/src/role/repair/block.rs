@@ -175,6 +175,10 @@ impl Repairs {
         }
     }
 
+    pub(in crate::role) fn damaged_segments(&self, log: &Log) -> impl Iterator<Item = SegmentId> {
+        self.corrupt_blocks.values().map(|found| found.block.segment).chain(self.unreadable(log))
+    }
+
     pub(in crate::role) fn note_unreadable(&mut self, log: &Log, segment: SegmentId) {
         self.unreadable = Some(self.unreadable(log).map_or(segment, |other| other.min(segment)));
     }

@@ -13,10 +13,11 @@
 //!
 //! A pass covers the segments that exist when it begins, so it ends even if the log grows faster than it is
 //! read. Progress is not persisted. Each process starts its passes at a random segment and wraps around, so
-//! that frequent restarts do not leave the same segments unread.
+//! that frequent restarts do not leave the same segments unread. Segments in which an earlier process
+//! has found damage are read first, and without the delay.
 
 use core::time::Duration;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use common::{Cx, InjectedBug, Mark, Note, SegmentId, StreamId, Time};
@@ -50,6 +51,8 @@ pub struct ScrubPass {
 pub(in crate::role) struct Scrub {
     /// Where every pass of this process starts.
     first: Option<SegmentId>,
+    /// Segments that had damage before the restart, until they are read again.
+    pub(in crate::role) suspects: BTreeSet<SegmentId>,
     /// The segments that the pass has not reached.
     remaining: VecDeque<SegmentId>,
     /// The segment that is being read.
@@ -92,6 +95,8 @@ impl Scrub {
             let older = segments.partition_point(|id| *id < first);
             segments.rotate_left(older);
         }
+        self.suspects.retain(|id| segments.contains(id));
+        segments.sort_by_key(|id| !self.suspects.contains(id));
         self.remaining = segments.into();
         self.pass = Some(ScrubPass { began: cx.now, ended: None, blocks: 0, bytes: 0, damaged: 0 });
     }
@@ -99,12 +104,14 @@ impl Scrub {
     /// Schedules the first pass. Called when the log has been opened.
     pub(in crate::role) fn begin(&mut self, cx: &mut Cx<'_>) {
         assert!(self.pass.is_none(), "the first pass comes later");
-        if cx.knobs.scrub_bytes_per_second > 0 {
-            cx.arm_after(
-                LogTimer::Scrub.key(),
-                SETTLING.min(Duration::from_millis(cx.knobs.scrub_rest_ms)),
-            );
+        if cx.knobs.scrub_bytes_per_second == 0 {
+            return self.suspects.clear();
         }
+        let delay = if self.suspects.is_empty() { SETTLING } else { Duration::ZERO };
+        cx.arm_after(
+            LogTimer::Scrub.key(),
+            delay.min(Duration::from_millis(cx.knobs.scrub_rest_ms)),
+        );
     }
 
     /// Reads the next blocks, or ends the pass.
@@ -163,6 +170,7 @@ impl Scrub {
     /// Lists the next segment, or ends the pass.
     fn next_segment(&mut self, cx: &mut Cx<'_>, log: &mut Log, lookups: &mut IndexLookups) {
         assert!(self.blocks.is_empty(), "blocks of {} are left", self.segment);
+        self.suspects.retain(|id| self.remaining.contains(id));
         let Some(segment) = self.remaining.pop_front() else {
             let pass = self.pass.take().expect("a pass ends once");
             let ended = ScrubPass { ended: Some(cx.now), ..pass };

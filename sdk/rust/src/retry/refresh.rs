@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use client::{Error, PullFrom, RecordRun, conflict_key, snapshot};
 use common::KeyRange;
 use common::catalog::Catalog;
-use common::internal::Selector;
+use common::internal::{Feature, Selector};
 use common::record::RecordRef;
-use common::wire::STREAM_END_PROTOCOL;
 
 use crate::range::ConflictRange;
 use crate::transaction::Buffer;
@@ -91,7 +90,7 @@ async fn check(
     }
     for some in ends.chunks(db.0.knobs.pull_streams_max as usize) {
         // A recovery may have brought an older proxy.
-        session.require_protocol(STREAM_END_PROTOCOL, "reading a stream's next offset").await?;
+        session.require(Feature::NextOffset).await?;
         let states = session.describe_at(some.iter().map(|(_, id)| *id).collect(), fresh).await?;
         if let Some(changed) = states.iter().position(|state| state.last_version > after) {
             return Ok(Refreshed::Conflict(some[changed].0));

@@ -9,8 +9,7 @@ use core::time::Duration;
 
 use client::{Error, Transaction, conflict_key};
 use common::catalog::{expiry_name, ttl_name};
-use common::internal::Selector;
-use common::wire::ROW_TTL_PROTOCOL;
+use common::internal::{Feature, Selector};
 
 use crate::{Code, Database, Result, StreamId, Table};
 
@@ -62,7 +61,7 @@ impl Table {
     /// Has the cluster follow the table for rows with a TTL. It must precede the first one's commit.
     pub(crate) async fn enable_ttls(&self, db: &Database) -> Result<()> {
         let (id, session) = (self.stream.id, &db.0.session);
-        session.require_protocol(ROW_TTL_PROTOCOL, "a row's TTL").await?;
+        session.require(Feature::RowTtl).await?;
         // A restore may have undone it.
         let disruptions = session.with(|session, _| session.disruption_count()).await?;
         if self.replica.ttls_enabled_at.load(Relaxed) != disruptions {

@@ -2,8 +2,7 @@
 
 use client::PullFrom;
 use client::handle::SessionHandle;
-use common::internal::Selector;
-use common::wire::STREAM_END_PROTOCOL;
+use common::internal::{Feature, Selector};
 use futures_util::TryFutureExt;
 use futures_util::future::try_join;
 
@@ -62,7 +61,7 @@ async fn next_offset_at(
             format!("stream {stream} was deleted"),
         ));
     }
-    session.require_protocol(STREAM_END_PROTOCOL, "reading a stream's next offset").await?;
+    session.require(Feature::NextOffset).await?;
     let state = states[0];
     if state.last_version <= version {
         return Ok(state.next_offset);

@@ -1,8 +1,7 @@
 //! Creates, changes and deletes tables in one commit with a transaction's rows.
 
 use common::catalog::{Catalog, Kind, check_name};
-use common::internal::Selector;
-use common::wire::SCHEMA_PROTOCOL;
+use common::internal::{Feature, Selector};
 
 use super::{Buffer, Transaction};
 use crate::schema::{declared, deleted, new_typed};
@@ -87,9 +86,7 @@ impl Transaction {
         self.count_unfinished_writes(1)?;
         self.read_version().await?;
         let look_up = async {
-            db.0.session
-                .require_protocol(SCHEMA_PROTOCOL, "changing a stream in a transaction")
-                .await?;
+            db.0.session.require(Feature::StreamChanges).await?;
             db.look_up(selectors).await
         };
         let catalog = self.keep_error(look_up.await)?;

@@ -1,7 +1,7 @@
 //! Computes the configuration that a request leads to, and describes the change of placement in progress.
 
 use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
-use common::membership::{Membership, SlotId};
+use common::membership::{Membership, SlotId, SlotMap};
 use common::message::EpochPlan;
 use common::placement::{Placement, SLOTS_MAX};
 use common::{Code, Cx, NodeId, Refusal};
@@ -11,13 +11,35 @@ use crate::leader::list;
 use crate::leader::minimum::file_minimum;
 
 impl Cluster {
-    /// The configuration that the next claim writes for `wanted`.
+    /// The slots and the configuration that the next claim writes for `wanted`.
     pub(in crate::leader) fn reconfigured(
         &self,
         cx: &Cx<'_>,
         membership: &Membership,
         wanted: &Reconfiguration,
+    ) -> Result<SlotMap, Refusal> {
+        let mut next = self.clone();
+        next.state.membership = membership.clone();
+        let placed = self.state.placed();
+        for node in wanted.add.iter().filter(|node| !placed.contains(node)) {
+            if !membership.seats.is_assignable(*node) && !next.is_being_added(*node) {
+                return Err(invalid(format!(
+                    "{node} takes part in a replacement, or did so and the feature level is below 5"
+                )));
+            }
+            next.state.membership.seats.assign_new_slot(*node);
+        }
+        let configuration = next.configuration_for(cx, wanted)?;
+        next.state.membership.seats.configure(configuration);
+        Ok(next.state.membership.seats)
+    }
+
+    fn configuration_for(
+        &self,
+        cx: &Cx<'_>,
+        wanted: &Reconfiguration,
     ) -> Result<Configuration, Refusal> {
+        let membership = &self.state.membership;
         let mut new = membership.seats.configuration().clone();
         let Some(current) = self.state.placement() else { return Ok(new) };
         let epoch = self.state.epoch.plus(1);
@@ -141,11 +163,6 @@ impl Cluster {
             if membership.is_leaving(*node) {
                 return Err(invalid(format!("{node} is drained or removed")));
             }
-            if !placed.contains(node) && membership.seats.has_moved(*node) {
-                return Err(invalid(format!(
-                    "{node} took part in a replacement; join its host again with an empty directory"
-                )));
-            }
             nodes.push(*node);
         }
         if nodes.len() > SLOTS_MAX {
@@ -158,8 +175,9 @@ impl Cluster {
     /// The log server in a slot, or the node that is being added in it.
     pub(in crate::leader) fn node_in(&self, slot: SlotId) -> NodeId {
         let seats = &self.state.membership.seats;
-        let mut placed = self.state.placed().into_iter();
-        placed.find(|node| seats.slot_of(*node) == slot).unwrap_or(NodeId(slot.0))
+        let assigned = seats.sittings().iter().map(|assignment| assignment.node);
+        let mut nodes = self.state.placed().into_iter().chain(assigned);
+        nodes.find(|node| seats.slot_of(*node) == slot).unwrap_or(NodeId(slot.0))
     }
 
     /// The placement that keeps the replicas of a stream on nodes with different labels.

@@ -24,15 +24,15 @@ impl Cluster {
         for change in changes {
             match change {
                 Change::Configure(wanted) => {
-                    if let Ok(configuration) = self.reconfigured(cx, &membership, wanted) {
-                        membership.seats.configure(configuration);
+                    if let Ok(seats) = self.reconfigured(cx, &membership, wanted) {
+                        membership.seats = seats;
                     }
                 }
                 Change::Heal(wanted) => {
-                    if let Ok(mut configuration) = self.reconfigured(cx, &membership, wanted) {
+                    if let Ok(mut seats) = self.reconfigured(cx, &membership, wanted) {
                         // No operator has seen that the cluster file is now out of date.
-                        configuration.file_checksum = None;
-                        membership.seats.configure(configuration);
+                        seats.reconfigure(|configuration| configuration.file_checksum = None);
+                        membership.seats = seats;
                     }
                 }
                 Change::Unprepare(slot) => {
@@ -50,15 +50,16 @@ impl Cluster {
                 _ if membership.is_full() => {}
                 // A stale decision must not take a node from a change of placement.
                 Change::Member(node, _) | Change::Replacement { replacement: node, .. }
-                    if self.is_being_added(*node) => {}
+                    if self.is_being_added(*node) || self.has_forgotten(*node) => {}
                 Change::Member(node, change) => membership.decide(*node, *change),
                 Change::Join(card) => self.take_in(&mut membership, card),
                 Change::Replacement { of, replacement } => {
                     let (of, replacement) = (*of, *replacement);
-                    let is_free =
-                        !membership.seats.has_moved(replacement) && !placed.contains(&replacement);
+                    let is_free = membership.seats.is_assignable(replacement)
+                        && !placed.contains(&replacement);
                     if is_free && !membership.is_leaving(replacement) && placed.contains(&of) {
                         membership.reassign_slot(of, replacement);
+                        membership.seats.note_assigned(replacement, self.last_generation());
                     }
                 }
             }

@@ -1,6 +1,7 @@
 //! The cluster according to its file and the register: its nodes, and the replicas that they hold.
 
 mod configuration;
+mod forget;
 mod membership;
 
 use common::configuration::Configuration;
@@ -16,6 +17,10 @@ use super::degraded::REPLICAS_MIN;
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
     topology: Topology,
+    /// The nodes of the topology at the start, before joined candidates were added.
+    configured: Vec<NodeId>,
+    /// It stays set when a candidate is forgotten, because this one may be following.
+    has_rivals: bool,
     /// The register as last read or written.
     state: RegisterState,
 }
@@ -23,12 +28,20 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(topology: Topology) -> Self {
         assert!(!topology.log_servers.is_empty(), "a log needs a log server");
-        Self { topology, state: RegisterState::empty() }
+        Self {
+            configured: topology.nodes(),
+            has_rivals: topology.candidates.len() > 1,
+            topology,
+            state: RegisterState::empty(),
+        }
     }
 
     /// Takes a value that was read from the register, or written to it.
     pub(super) fn adopt(&mut self, state: RegisterState) {
         self.state = state;
+        let mut candidates = core::mem::take(&mut self.topology.candidates);
+        candidates.retain(|node| !self.has_forgotten(*node));
+        self.topology.candidates = candidates;
     }
 
     /// Keeps the next claim above `epoch`.
@@ -66,6 +79,26 @@ impl Cluster {
         nodes
     }
 
+    /// The nodes that the cluster expects to run.
+    pub(super) fn members(&self) -> Vec<NodeId> {
+        let mut members = self.nodes();
+        members.retain(|node| !self.has_departed(*node));
+        members.extend(self.old_log_servers());
+        members.sort_unstable();
+        members.dedup();
+        members
+    }
+
+    /// The nodes of the cluster file.
+    pub(super) fn file_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let joined = &self.state.membership.joined;
+        self.configured.iter().copied().filter(|node| joined.of_node(*node).is_none())
+    }
+
+    fn has_departed(&self, node: NodeId) -> bool {
+        self.state.membership.removed.contains(&node) || self.successor(node).is_some()
+    }
+
     /// The failure domain of a node, if it has one.
     pub(super) fn domain(&self, node: NodeId) -> Option<&str> {
         let defined = self.topology.domains.get(&node).map(String::as_str);
@@ -83,6 +116,7 @@ impl Cluster {
     pub(super) fn add_candidate(&mut self, node: NodeId) {
         if !self.topology.candidates.contains(&node) {
             self.topology.candidates.push(node);
+            self.has_rivals |= self.topology.candidates.len() > 1;
         }
     }
 
@@ -96,7 +130,7 @@ impl Cluster {
 
     /// Whether another node could lead.
     pub(super) const fn has_rivals(&self) -> bool {
-        self.topology.candidates.len() > 1
+        self.has_rivals
     }
 
     pub(super) fn rivals(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {

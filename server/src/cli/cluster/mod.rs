@@ -33,6 +33,10 @@ pub(crate) enum ClusterVerb {
     Adopt(recover::AdoptArgs),
     /// Rebuilds the register from the logs of stopped nodes, or accepts a loss and salvages the rest.
     Recover(recover::RecoverArgs),
+    /// Turns copies of a cluster's data directories into a new cluster, with its own register.
+    Fork(recover::ForkArgs),
+    /// Records in the register that the nodes have moved to the addresses in the cluster file.
+    Move(recover::MoveArgs),
     /// Refuses or allows pulls and trims at native offsets that a restore or salvage has assigned again.
     ReusedOffsets(reused_offsets::ReusedOffsetsArgs),
 }
@@ -89,6 +93,8 @@ pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
         ClusterVerb::Configure(args) => configure::run(args, output),
         ClusterVerb::Adopt(args) => recover::adopt(args, output),
         ClusterVerb::Recover(args) => recover::recover(args, output),
+        ClusterVerb::Fork(args) => recover::fork(args, output),
+        ClusterVerb::Move(args) => recover::relocate(args, output),
         ClusterVerb::ReusedOffsets(args) => reused_offsets::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }

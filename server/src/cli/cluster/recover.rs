@@ -1,11 +1,11 @@
-//! `millrace cluster recover` and `millrace cluster adopt`, which work on stopped nodes.
+//! `millrace cluster recover`, `fork`, `move` and `adopt`, which work on stopped nodes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
 use cli_support::units::node_id;
-use common::NodeId;
+use common::{Knobs, NodeId};
 use millrace_recover::Options;
 use serde_json::json;
 
@@ -50,6 +50,45 @@ pub(crate) struct RecoverArgs {
     register: RegisterArgs,
 }
 
+/// Which copies, and which cluster they become.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  \
+    millrace cluster fork --cluster staging.toml --dir n1 --dir n2 --dir n3\n\n\
+    The register in the cluster file must be empty. Before you start a node, repeat the\n\
+    command on each host whose directory was given as a summary.")]
+pub(crate) struct ForkArgs {
+    /// A copied data directory, or a file with the output of `cluster recover --dry-run -o json` for one.
+    /// Repeat it for every node.
+    #[arg(long = "dir", value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
+    /// The new cluster's configuration. It must list all log servers, with their ids.
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// Reports what would be done or refused, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Continues even if the copies lack acknowledged records, as when they are from different moments.
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
+/// Which cluster has moved.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  millrace cluster move --cluster cluster.toml\n\n\
+    Stop the nodes that move first. It is needed only if all leader candidates move.")]
+pub(crate) struct MoveArgs {
+    /// The cluster's configuration, with the new addresses.
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// Does not check that the old addresses refuse connections.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    register: RegisterArgs,
+}
+
 /// Which data, and which node it becomes.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  \
@@ -71,12 +110,12 @@ pub(crate) struct AdoptArgs {
 }
 
 pub(super) fn recover(args: &RecoverArgs, output: Output) -> Result<Exit> {
-    let definition = args.cluster.as_deref().map(Definition::read).transpose().map_err(usage)?;
+    let mut options = Options::default();
+    let definition = args.cluster.as_deref().map(|path| read(path, &mut options)).transpose()?;
     let register = match &definition {
         Some(definition) => args.register.options_of(definition)?,
         None => args.register.options()?,
     };
-    let mut options = Options::default();
     options.dirs.clone_from(&args.dirs);
     options.dry_run = args.dry_run;
     options.accept_loss = args.accept_loss;
@@ -86,6 +125,32 @@ pub(super) fn recover(args: &RecoverArgs, output: Output) -> Result<Exit> {
     options.unfinished_change = args.unfinished_change;
     let report = millrace_recover::recover(&options, definition.as_ref(), &register)?;
     output.print(&serde_json::to_value(&report)?, || report.text())?;
+    Ok(Exit::Done)
+}
+
+pub(super) fn fork(args: &ForkArgs, output: Output) -> Result<Exit> {
+    let mut options = Options::default();
+    let definition = read(&args.cluster, &mut options)?;
+    options.dirs.clone_from(&args.dirs);
+    options.dry_run = args.dry_run;
+    options.accept_loss = args.accept_loss;
+    let register = args.register.options_of(&definition)?;
+    let report = millrace_recover::fork(&options, &definition, &register)?;
+    output.print(&serde_json::to_value(&report)?, || report.text())?;
+    Ok(Exit::Done)
+}
+
+pub(super) fn relocate(args: &MoveArgs, output: Output) -> Result<Exit> {
+    let definition = Definition::read(&args.cluster).map_err(usage)?;
+    let register = args.register.options_of(&definition)?;
+    let moved = millrace_recover::relocate(&definition, &register, args.force)?;
+    let moved = Vec::from_iter(moved.iter().map(ToString::to_string));
+    output.print(&json!({"cluster": definition.cluster, "moved": moved}), || {
+        match moved.is_empty() {
+            true => "no node has moved".to_owned(),
+            false => format!("moved {}; start them with this cluster file", moved.join(", ")),
+        }
+    })?;
     Ok(Exit::Done)
 }
 
@@ -100,6 +165,14 @@ pub(super) fn adopt(args: &AdoptArgs, output: Output) -> Result<Exit> {
         format!("{node} of cluster {cluster:?} has the data through v{version}; start all nodes")
     })?;
     Ok(Exit::Done)
+}
+
+/// Reads a cluster file, and puts its `min_replicas` into `options`.
+fn read(path: &Path, options: &mut Options) -> Result<Definition, Failure> {
+    let mut knobs = Knobs::default();
+    let definition = Definition::read_with_knobs(path, &mut knobs).map_err(usage)?;
+    options.min_replicas = u8::try_from(knobs.min_replicas).ok().filter(|minimum| *minimum > 0);
+    Ok(definition)
 }
 
 fn usage(error: DefinitionError) -> Failure {

@@ -26,7 +26,7 @@ pub(super) struct ArchiveArgs {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = interval)]
     archive_interval: Duration,
     /// The grace period: trimmed and deleted records can be restored for this long, and leave the archive
-    /// within about three times as long.
+    /// within about three times as long. The longest value of any node applies.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = interval)]
     archive_purge_interval: Duration,
     #[command(flatten)]

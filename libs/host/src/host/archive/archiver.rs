@@ -6,7 +6,7 @@ use archive::internal::{Location, Upkeep};
 use archive::{Archiver, ErrorKind, Reader, Settings};
 use client::Client;
 use common::NodeId;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::state::{FAILURE_PATIENCE, SharedState};
@@ -33,18 +33,36 @@ impl Duty {
     pub(super) async fn run(
         &self,
         settings: Settings,
+        purge_intervals: watch::Receiver<Duration>,
         stop: oneshot::Receiver<()>,
         events: mpsc::Sender<Event>,
     ) {
-        let session = self.client.handle().clone();
-        let mut archiver =
-            Archiver::new(session, self.reader.clone(), SystemRuntime::new(), settings);
-        let upkeep = Upkeep::take_from(&mut archiver);
         let flush = async {
             let _dropped = stop.await;
             let _stopped = events.send(Event::Flushed(self.flush().await)).await;
         };
-        tokio::join!(self.archive(archiver), self.keep_up(upkeep), self.probe(), flush);
+        tokio::join!(self.follow_settings(settings, purge_intervals), self.probe(), flush);
+    }
+
+    /// A new grace period ends the term, as a restart would.
+    async fn follow_settings(
+        &self,
+        mut settings: Settings,
+        mut purge_intervals: watch::Receiver<Duration>,
+    ) {
+        loop {
+            settings.purge_interval = *purge_intervals.borrow_and_update();
+            let session = self.client.handle().clone();
+            let mut archiver =
+                Archiver::new(session, self.reader.clone(), SystemRuntime::new(), settings.clone());
+            let upkeep = Upkeep::take_from(&mut archiver);
+            tokio::select! {
+                biased;
+                Ok(()) = purge_intervals.changed() => {}
+                () = self.archive(archiver) => {}
+                () = self.keep_up(upkeep) => {}
+            }
+        }
     }
 
     async fn archive(&self, mut archiver: Archiver) {
@@ -81,7 +99,7 @@ impl Duty {
                 pause = stepped.unwrap_or(RETRY);
             } else {
                 archiver.resign();
-                self.state.lock().archiver_damage = <_>::default();
+                self.state.lock().keep_archiver_damage();
                 worked_at = Instant::now();
             }
             self.state.lock().holds = archiver.holds().to_vec();

@@ -7,6 +7,7 @@ mod nodes;
 mod reads;
 mod state;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -16,11 +17,12 @@ use archive::internal::Home;
 use archive::{Reader, Runtime, Settings};
 use backup::{S3Options, Store};
 use common::archive::{Eviction, REQUESTS_MAX, Request, Response};
-use common::{Halt, NodeId, WallTime};
+use common::internal::{self, Setting};
+use common::{Halt, NodeId, Version, WallTime};
 use node::{ArchiveRequestId, Node};
 use ring::rand::{SystemRandom, generate};
 use status::Status;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use self::archiver::Duty;
 use self::identity::IdFile;
@@ -74,6 +76,8 @@ pub(super) struct ArchiveThreads {
     /// Dropping these lets the archiver connect, and archive the last commits.
     until_serving: Option<oneshot::Sender<()>>,
     until_stopping: Option<oneshot::Sender<()>>,
+    /// The cluster's, which may be longer than that in `options`.
+    purge_interval: watch::Sender<Duration>,
     home: Home,
     options: ArchiveOptions,
     state: SharedState,
@@ -112,6 +116,7 @@ impl ArchiveThreads {
         let (check, newest) = oneshot::channel();
         let (until_serving, serving) = oneshot::channel();
         let (until_stopping, stopping) = oneshot::channel();
+        let (purge_interval, purge_intervals) = watch::channel(options.purge_interval);
         let state = SharedState::default();
         // Until a manifest is read, the lag counts from the start.
         state.lock().status.time = wall();
@@ -132,7 +137,7 @@ impl ArchiveThreads {
             let client = cluster.connect().await;
             let reader = Reader::new(options.bucket(), ARCHIVER_CACHE_BYTES);
             Duty { node, client, reader, state, wake: Notify::new() }
-                .run(settings, stopping, events)
+                .run(settings, purge_intervals, stopping, events)
                 .await;
         })?;
         Ok(Self {
@@ -142,6 +147,7 @@ impl ArchiveThreads {
             check: Some(check),
             until_serving: Some(until_serving),
             until_stopping: Some(until_stopping),
+            purge_interval,
             home,
             options: options.clone(),
             state,
@@ -194,6 +200,15 @@ impl ArchiveThreads {
         })
     }
 
+    pub(super) fn damaged_versions(&self) -> BTreeSet<Version> {
+        self.state.lock().damaged_versions()
+    }
+
+    /// These versions count as damaged until they are read again.
+    pub(super) fn suspect(&self, versions: BTreeSet<Version>) {
+        self.state.lock().suspects = versions;
+    }
+
     pub(super) fn note_nodes(&self, cluster: &Overview) {
         self.state.lock().nodes = Nodes::of(cluster);
     }
@@ -214,6 +229,14 @@ impl Service for ArchiveThreads {
     fn serve(&mut self) -> Result<(), Halt> {
         self.until_serving = None;
         Ok(())
+    }
+
+    fn apply_settings(&mut self, settings: &internal::Settings) {
+        if let Some(new) =
+            settings.value(Setting::ArchivePurgeIntervalMs).map(Duration::from_millis)
+        {
+            self.purge_interval.send_if_modified(|old| std::mem::replace(old, new) != new);
+        }
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {

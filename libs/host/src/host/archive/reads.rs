@@ -35,7 +35,7 @@ impl Reads {
         let watch = async {
             let Ok(newest) = newest.await else { return };
             self.check_until_right(&file, newest).await;
-            tokio::join!(self.follow(file), self.recheck_damage());
+            tokio::join!(self.follow(file), self.recheck_damage(), self.check_suspects());
         };
         tokio::join!(watch, self.answer(queue));
     }
@@ -112,6 +112,20 @@ impl Reads {
                 .recheck_damage()
                 .await
                 .unwrap_or_else(|error| self.state.note(&error));
+        }
+    }
+
+    async fn check_suspects(&self) {
+        loop {
+            let suspects = self.state.lock().suspects.clone();
+            for version in suspects {
+                let checked = Location(&self.reader).check_version(version).await;
+                if checked.inspect_err(|error| self.state.note(error)).is_ok() {
+                    self.publish();
+                    self.state.lock().suspects.remove(&version);
+                }
+            }
+            sleep(RETRY).await;
         }
     }
 

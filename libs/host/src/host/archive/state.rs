@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) awaited: Version,
     pub(super) read_damage: Damage,
     pub(super) archiver_damage: Damage,
+    /// Damage from before a restart or the end of a term, until it is read again.
+    pub(super) suspects: BTreeSet<Version>,
     pub(super) write_failed_at: Option<Instant>,
     pub(super) reads: u64,
     refresh_failing_since: Option<Instant>,
@@ -104,7 +106,9 @@ impl State {
         let status = &self.status;
         let lag = Duration::from_micros(wall().0.saturating_sub(status.time.0));
         let damage = [&self.read_damage, &self.archiver_damage];
-        let damaged = damage.iter().flat_map(|found| &found.versions).map(|version| version.0);
+        let first = damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string);
+        let earlier =
+            |version| format!("an object that ends at {version} was found missing or damaged");
         // An operator deletes the source at 0, so an unknown number must not look like it.
         let is_known = status.version.0 > 0
             && !self.is_moved
@@ -131,12 +135,22 @@ impl State {
             local_bytes: log.local_bytes,
             evicted_bytes: log.evicted_bytes,
             evicted_version: log.evicted_version,
-            damaged_versions: BTreeSet::from_iter(damaged).into_iter().collect(),
-            damage: damage.iter().find_map(|found| found.first.as_ref()).map(Error::to_string),
+            damaged_versions: self.damaged_versions().iter().map(|version| version.0).collect(),
+            damage: first.or_else(|| self.suspects.first().map(earlier)),
             reads: self.reads,
             failures: self.failures,
             error: error.map(|(_, text)| text.clone()),
         }
+    }
+
+    pub(super) fn damaged_versions(&self) -> BTreeSet<Version> {
+        let found = self.read_damage.versions.iter().chain(&self.archiver_damage.versions);
+        found.chain(&self.suspects).copied().collect()
+    }
+
+    /// Passes the findings of an archiver that has resigned to the other thread, which goes on checking.
+    pub(super) fn keep_archiver_damage(&mut self) {
+        self.suspects.extend(std::mem::take(&mut self.archiver_damage).versions);
     }
 
     pub(super) fn can_archive(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Passes the network's events on: hellos to the peers, and other messages to a service or the node.
 
 use bytes::Bytes;
-use common::message::{Hello, Refused};
+use common::internal::{Feature, FeatureLevel};
+use common::message::{CommitRequest, Hello, Refused};
 use common::transport::{CloseCode, CloseReason, ConnectionId, Event};
 use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
@@ -114,10 +115,14 @@ impl Shell {
         }
         // The proxy does not decompress the batches, so only an unrestricted client may supply them. And
         // every node must be able to translate them for earlier clients.
-        let log_servers = || self.machine.node().log_server_nodes();
+        let is_level_known = || {
+            self.stored_feature_level().is_some()
+                || self.peers.has_met(self.machine.node().log_server_nodes())
+        };
         if let Message::KafkaCommit(commit) = &envelope.message
-            && (known.caller.is_some()
-                || !self.peers.all_speak(log_servers(), wire::KAFKA_BATCH_PROTOCOL))
+            && !(known.caller.is_none()
+                && is_level_known()
+                && self.feature_level().has(Feature::KafkaBlocks))
         {
             envelope.message = commit.request.clone().into();
         }
@@ -156,23 +161,19 @@ impl Shell {
                 return self.peers.refuse(envelope.from, join.request, refusal);
             }
         }
-        if let Message::Configure(asked) = &envelope.message
-            && let Some(old) = self.peers.node_below(envelope.message.protocol())
-        {
-            let why =
-                format!("{old} runs a release that does not know this setting; upgrade it first");
-            return self.peers.refuse(
-                envelope.from,
-                asked.request,
-                Refusal::new(Code::Unsupported, why),
-            );
+        if let Message::Configure(asked) = &envelope.message {
+            let feature = asked
+                .wanted
+                .min_replicas
+                .map_or(Feature::Reconfiguration, |_| Feature::MinReplicas);
+            if let Err(refusal) = self.feature_level().require(feature) {
+                return self.peers.refuse(envelope.from, asked.request, refusal);
+            }
         }
         if let Message::CommitRequest(request) = &mut envelope.message
-            && let Some((old, feature)) = self.peers.node_too_old_for(request)
+            && let Err(refusal) = check_features(self.feature_level(), request)
         {
-            let why = format!("{old} last ran a release without {feature}; upgrade it first");
-            **request =
-                common::transaction::refused(request, &Refusal::new(Code::Unsupported, why));
+            **request = common::transaction::refused(request, &refusal);
         }
         if self.services.archive.as_ref().is_some_and(|archive| archive.refuses_commits())
             && let Some(request) = envelope.message.commit_request()
@@ -184,7 +185,7 @@ impl Shell {
         // It would load the rows under their stored keys, and silently find none by its own.
         if let Message::Pull(pull) = &envelope.message
             && known.is_client
-            && known.protocol < wire::SCHEMA_PROTOCOL
+            && !FeatureLevel::of_protocol(known.protocol).has(Feature::Schemas)
             && let Some(replica) = node::internal::catalog(self.machine.node())
             && let Some(id) =
                 pull.streams.iter().find(|id| replica.catalog.key_schema(**id).is_some())
@@ -263,4 +264,13 @@ impl Shell {
             self.peers.name(id, hello.peer, true, protocol);
         }
     }
+}
+
+/// Refuses a commit that turns on a feature above `level`.
+fn check_features(level: FeatureLevel, request: &CommitRequest) -> Result<(), Refusal> {
+    let check = |feature, is_used: fn(&CommitRequest) -> bool| {
+        if level.has(feature) || !is_used(request) { Ok(()) } else { level.require(feature) }
+    };
+    check(Feature::Compression, common::transaction::changes_compression)?;
+    check(Feature::Schemas, common::internal::creates_typed)
 }

@@ -11,6 +11,7 @@
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
 //! one burst is in one batch. The actions of a step are carried out in their order at once.
 
+mod cluster;
 mod dispatch;
 mod nodes;
 mod observe;
@@ -18,13 +19,15 @@ mod open;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use common::archive::Response;
-use common::register::RegisterAnswer;
+use common::internal::Feature;
+use common::register::{RegisterAnswer, RegisterState};
 use common::transport::CloseCode;
-use common::wire::{ARCHIVE_PROTOCOL, Envelope};
+use common::wire::Envelope;
 use common::{Epoch, Halt, Note, Role, Time};
 use futures_util::future::LocalBoxFuture;
 use node::Readiness;
@@ -32,6 +35,7 @@ use node::internal::{Action, Input};
 
 use super::catalog_file::CatalogFile;
 use super::credentials::Credentials;
+use super::damage_file::DamageFile;
 use super::disk::Disk;
 use super::idle::IdlePoll;
 use super::machine::Machine;
@@ -77,6 +81,10 @@ pub struct Shell {
     register: Option<RegisterThread>,
     services: Services,
     catalog_file: CatalogFile,
+    damage_file: DamageFile,
+    directory: PathBuf,
+    /// The log's copy of the register, while it cannot be written.
+    unstored_copy: Option<RegisterState>,
     disk: Disk,
     credentials: Credentials,
     meters: Meters,
@@ -134,6 +142,7 @@ impl Shell {
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.next_tick.into()));
         self.peers.recognize_members(self.mesh.as_ref());
         self.network.listen_on_tcp(self.services.gateway_address());
+        self.apply_settings();
         self.step(Input::Start);
         loop {
             while let Some(job) = self.proxy_threads.try_take() {
@@ -226,6 +235,7 @@ impl Shell {
         }
         if self.monitor.take_due(now) {
             self.observe(now);
+            self.retry_register_copy();
         }
         self.services.share_catalog(self.machine.node());
         if let Some(snapshot) = self.machine.catalog_snapshot() {
@@ -305,9 +315,9 @@ impl Shell {
                 self.has_sent = true;
             }
             ServiceEvent::Archive(id, mut response) => {
-                // Such a node could not copy or serve a stream with evictions.
+                // An older node could not copy or serve a stream with evictions.
                 if let Response::Checked(_, evictions) = &mut response
-                    && self.peers.node_below(ARCHIVE_PROTOCOL).is_some()
+                    && !self.feature_level().has(Feature::Evictions)
                 {
                     evictions.clear();
                 }
@@ -367,6 +377,7 @@ impl Shell {
     }
 
     async fn close(&mut self, halt: &Halt) {
+        self.save_damage();
         self.services.stop_writers();
         let mut drains = tokio::task::JoinSet::new();
         for connection in self.peers.nodes() {
@@ -477,12 +488,8 @@ impl Shell {
                 self.meters.count(by, &note);
                 self.monitor.note(&note);
             }
-            Action::Members(joined) => {
-                if let Some(mesh) = &mut self.mesh {
-                    mesh.take_joined(&joined);
-                }
-                self.peers.recognize_members(self.mesh.as_ref());
-            }
+            Action::Members(_) => self.apply_members(),
+            Action::Store(copy) => self.store_register_copy(*copy),
             Action::Mark(mark) => tracing::trace!(mark = mark.name()),
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use common::internal::FeatureLevel;
 use common::message::NodeHello;
 use common::transport::{CloseCode, CloseReason, ConnectError, Connection, ConnectionId};
 use common::wire::Envelope;
@@ -55,6 +56,10 @@ impl Shell {
         }
         let (node, is_knock) = (NodeId(token & !KNOCK), token & KNOCK != 0);
         let connection = match outcome {
+            Ok(connection) if !mesh.has(node) => {
+                return connection.close(CloseCode::REPLACED, "the node is no member any more");
+            }
+            Err(_) if !mesh.has(node) => return,
             Ok(connection) => connection,
             Err(error) if is_knock => return mesh.fail_to_knock(node, &error),
             Err(error) => return mesh.fail(node, &error, self.machine.rng()),
@@ -106,6 +111,15 @@ impl Shell {
         if known.peer.is_some() {
             return connection.close(CloseCode::PROTOCOL, "duplicate hello");
         }
+        let theirs = FeatureLevel::of_protocol(hello.protocol_max);
+        if let Some(level) = self.stored_feature_level().filter(|level| *level > theirs) {
+            let why = format!(
+                "the cluster has feature level {level}, and the release of {} supports {theirs}; \
+                 upgrade it",
+                hello.peer.node
+            );
+            return connection.close(CloseCode::PROTOCOL_MISMATCH, &why);
+        }
         let believed = match &mut self.mesh {
             Some(mesh) => mesh.believe(hello, dialed, &connection.peer_certificates()),
             None => Err(Refusal::new(Code::NotVouched, "a standalone node accepts no peers")),
@@ -152,7 +166,7 @@ impl Shell {
     pub(super) fn handle_node_closed(&mut self, known: &Known, reason: &CloseReason) {
         let Some(mesh) = &mut self.mesh else { return };
         let accepted = known.peer.filter(|_| !known.is_client).map(|peer| peer.node);
-        let Some(node) = known.dialed.or(accepted) else { return };
+        let Some(node) = known.dialed.or(accepted).filter(|node| mesh.has(*node)) else { return };
         let refusal = match reason {
             CloseReason::PeerClosed { code, reason } => {
                 code.code().map(|code| Refusal::new(code, reason.clone()))

@@ -9,6 +9,8 @@ use node::internal::Input;
 use status::Status;
 
 use super::Shell;
+use crate::host::archive::ArchiveThreads;
+use crate::host::damage_file::KnownDamage;
 use crate::host::mesh::Mesh;
 use crate::host::monitor::{SUMMARY_REQUEST, clock_ms};
 use crate::host::register::RegisterThread;
@@ -67,5 +69,18 @@ impl Shell {
         self.step(Input::Space(space::for_proxies(&cluster)));
         self.step(Input::LogSizes(space::for_leader(&cluster)));
         self.monitor.observe(now, cluster);
+        self.save_damage();
+    }
+
+    pub(super) fn save_damage(&mut self) {
+        self.damage_file.save_if_changed(KnownDamage {
+            segments: self.machine.node().log_server().damaged_segments(),
+            archived: self
+                .services
+                .archive
+                .iter()
+                .flat_map(ArchiveThreads::damaged_versions)
+                .collect(),
+        });
     }
 }

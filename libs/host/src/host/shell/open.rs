@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use common::register::RegisterState;
 use common::{Peer, Prng};
 use node::Node;
-use node::internal::resume_catalog;
+use node::internal::{Identity, identify, resume_catalog, suspect_segments};
 use sequencer::leader::Topology;
 
 use super::Shell;
@@ -16,6 +17,7 @@ use crate::host::ages::AgesFile;
 use crate::host::catalog_file::CatalogFile;
 use crate::host::config::Config;
 use crate::host::credentials::{Credentials, certificates};
+use crate::host::damage_file::DamageFile;
 use crate::host::disk::Disk;
 use crate::host::guard::Guard;
 use crate::host::idle::IdlePoll;
@@ -28,7 +30,8 @@ use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use crate::host::register::RegisterThread;
 use crate::host::reload::Reloader;
 use crate::host::services::Services;
-use crate::host::{ApiOptions, GatewayOptions, Place, directory, seed};
+use crate::host::{ApiOptions, GatewayOptions, Place, directory, seed, settings};
+use crate::identity::register_copy::{enforce_feature_level, read_register_copy};
 use crate::identity::{self, Claim, check_format, id_in_log};
 use crate::own_client::OwnClient;
 
@@ -39,6 +42,8 @@ impl Shell {
         let place = config.place.as_ref();
         // A newer format is refused before anything is changed.
         check_format(directory)?;
+        let copy = read_register_copy(directory)?;
+        let damage_file = DamageFile::open(directory)?;
         let ages = AgesFile::open(directory)?;
         config.knobs.check().map_err(anyhow::Error::msg)?;
         directory::prepare(directory).with_context(|| directory.display().to_string())?;
@@ -48,10 +53,13 @@ impl Shell {
         let fresh = Claim::Fresh(rng.next());
         let claim = place.map_or(fresh, |place| Claim::Defined(place.node, &place.cluster));
         let peer = identity::begin_life(directory, claim)?;
+        copy.iter().try_for_each(|copy| enforce_feature_level(directory, copy))?;
         let register = config
             .register
             .as_ref()
-            .map(|options| RegisterThread::start(options, directory))
+            .map(|options| {
+                RegisterThread::start(options, config.register_password_file.clone(), directory)
+            })
             .transpose()?;
 
         let tls = certificates(config)?;
@@ -75,6 +83,10 @@ impl Shell {
         if let Some(archive) = &config.archive {
             node = node.with_archive(archive.budget_bytes);
         }
+        identify(&mut node, new_identity(config, copy));
+        let damage = damage_file.stored();
+        suspect_segments(&mut node, damage.segments.clone());
+        services.archive.iter().for_each(|archive| archive.suspect(damage.archived.clone()));
         let (catalog_file, snapshot) = CatalogFile::open(directory, config.disk.reserve_free_bytes);
         snapshot.into_iter().for_each(|snapshot| resume_catalog(&mut node, snapshot));
         let mut shell = Self {
@@ -88,6 +100,9 @@ impl Shell {
             register,
             services,
             catalog_file,
+            damage_file,
+            directory: directory.clone(),
+            unstored_copy: None,
             disk,
             credentials,
             meters: Default::default(),
@@ -122,6 +137,14 @@ impl Shell {
     pub(crate) fn start_api(&mut self, options: ApiOptions) -> Result<SocketAddr> {
         self.services.start_api(options, self.machine.knobs(), &self.credentials)
     }
+}
+
+fn new_identity(config: &Config, copy: Option<RegisterState>) -> Identity {
+    // A joined node has its addresses from the cluster.
+    let file =
+        config.place.iter().filter(|place| place.lock.is_none()).flat_map(|place| &place.nodes);
+    let file = file.map(|node| (node.id, node.address.clone())).collect();
+    Identity::new(file, config.feature_level_max, settings::for_cluster(config), copy)
 }
 
 fn new_node(

@@ -6,6 +6,7 @@ use std::path::Path;
 use backup::{S3Options, Store};
 use client::{Client, ConnectOptions, Transaction};
 use common::Knobs;
+use common::internal::FeatureLevel;
 use status::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -91,6 +92,8 @@ fn config(directory: &Path) -> Config {
             allows_insecure: false,
         }),
         kafka_takes_either: false,
+        register_password_file: None,
+        feature_level_max: FeatureLevel::CURRENT,
         watched_files: Vec::new(),
         api: Some(ApiOptions { listen, uses_tls: false, allows_insecure: false }),
     }
