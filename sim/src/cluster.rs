@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use common::internal::CatalogSnapshot;
+use common::internal::{CatalogSnapshot, Setting};
 use common::register::{RegisterAnswer, RegisterOutcome};
 use common::wire::Envelope;
 use common::{
     Endpoint, Epoch, Incarnation, Knobs, Message, NodeId, Peer, Prng, Role, Time, Timer, WallTime,
 };
 use node::internal::{
-    Action, Context, Input as NodeInput, catalog_snapshot, resume_catalog, step as step_node,
+    Action, Context, Input as NodeInput, catalog_snapshot, identify, identity, resume_catalog,
+    step as step_node,
 };
 use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
 use crate::archive::Reads;
+use crate::identities::{CopyFile, Identities};
 use crate::ledger_model::{LedgerModel, LedgerServer};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::register::PROBE;
@@ -44,6 +46,7 @@ pub struct NodeProcess {
     jobs: Vec<ProxyJob>,
     catalog_file: Option<CatalogFile>,
     ledger: Option<LedgerServer>,
+    copy_file: Option<CopyFile>,
 }
 
 /// The last snapshot of a node's catalog. It outlasts even the loss of the disk, which the node must notice.
@@ -59,6 +62,7 @@ pub(crate) struct Spawner {
     may_grow: bool,
     /// Whether they have the cluster file.
     pub(crate) joined_nodes_lead: bool,
+    pub(crate) identities: Identities,
     catalog_files: BTreeMap<NodeId, CatalogFile>,
     ledger: Option<Arc<Mutex<LedgerModel>>>,
 }
@@ -80,6 +84,7 @@ impl Spawner {
             shared,
             may_grow: false,
             joined_nodes_lead: false,
+            identities: Identities::new(),
             catalog_files,
             ledger: None,
         }
@@ -112,6 +117,8 @@ impl Spawn for Spawner {
         // Proxies run as jobs never, always, or from a few open requests on.
         let has_jobs = self.shared.borrow().has_batches_and_jobs() && rng.chance(2, 3);
         let mut node = if has_jobs { node.with_proxy_jobs(rng.below(16 << 10)) } else { node };
+        identify(&mut node, self.identities.at_start(me, &self.topology.nodes()));
+        let copy_file = Some(self.identities.file(me.node));
         let catalog_file = Some(self.catalog_files.entry(me.node).or_default().clone());
         let stored = catalog_file.iter().find_map(|file| file.lock().ok()?.as_ref()?.encode());
         if let Some(bytes) = stored {
@@ -129,7 +136,7 @@ impl Spawn for Spawner {
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
             return RunProcess::Node(
-                NodeProcess { catalog_file, ledger, ..NodeProcess::new(node, knobs) },
+                NodeProcess { catalog_file, ledger, copy_file, ..NodeProcess::new(node, knobs) },
                 None,
             );
         };
@@ -138,7 +145,7 @@ impl Spawn for Spawner {
             .map(|of| of * knobs.segment_bytes);
         let reads = Reads::new(archive, me.node, rng);
         let process = NodeProcess::new(node.with_archive(budget_bytes), knobs);
-        RunProcess::Node(NodeProcess { catalog_file, ledger, ..process }, Some(reads))
+        RunProcess::Node(NodeProcess { catalog_file, ledger, copy_file, ..process }, Some(reads))
     }
 }
 
@@ -167,12 +174,24 @@ impl Process for RunProcess {
 
 impl NodeProcess {
     pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
-        Self { node, knobs, out: Vec::new(), jobs: Vec::new(), catalog_file: None, ledger: None }
+        Self {
+            node,
+            knobs,
+            out: Vec::new(),
+            jobs: Vec::new(),
+            catalog_file: None,
+            ledger: None,
+            copy_file: None,
+        }
     }
 
     /// As if the node had just seen a commit, which is the most that it can report.
     pub(crate) fn status(&self) -> status::Status {
         node::Readiness::default().status(&self.node, Time(u64::MAX), &self.knobs)
+    }
+
+    pub(crate) fn setting(&self, setting: Setting) -> Option<u64> {
+        identity(&self.node)?.settings_in_force().value(setting)
     }
 
     /// What the log server would answer at once. The node itself is not changed.
@@ -260,7 +279,9 @@ impl NodeProcess {
             let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));
             step.out.push(Effect::Arm { key: JOB_TIMER, at });
         }
-        step.out.extend(self.out.drain(..).filter_map(effect));
+        step.out.extend(
+            self.out.drain(..).filter_map(|action| effect(action, self.copy_file.as_ref())),
+        );
     }
 }
 
@@ -278,7 +299,7 @@ impl Process for NodeProcess {
     }
 }
 
-fn effect(output: Action) -> Option<Effect> {
+fn effect(output: Action, copy_file: Option<&CopyFile>) -> Option<Effect> {
     Some(match output {
         Action::Send(envelope) => Effect::Send(Box::new(envelope)),
         Action::Arm { key, at } => Effect::Arm { key: own(key), at },
@@ -290,6 +311,10 @@ fn effect(output: Action) -> Option<Effect> {
         Action::Mark(mark) => Effect::Mark(mark),
         // Everybody is reachable here: addresses are the world's.
         Action::Members(_) => return None,
+        Action::Store(copy) => {
+            copy_file?.write(Some(*copy));
+            return None;
+        }
         Action::Archive(..) | Action::ProxyJob(_) => unreachable!("taken at their dispatch"),
     })
 }

@@ -16,6 +16,7 @@ pub mod edits;
 pub mod explore;
 pub mod faults;
 pub mod harness;
+mod identities;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod layout;

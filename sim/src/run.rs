@@ -217,6 +217,8 @@ struct Run {
     reconfigurations: reconfigure::Reconfigurations,
     /// Nodes that have begun to discard a damaged log: it is incomplete until they have opened it again.
     discarding: BTreeSet<NodeId>,
+    /// The node that runs on another cluster's disk.
+    stranger: Option<NodeId>,
     /// The register after each recovery.
     register_backups: Vec<RegisterState>,
     struck: BTreeMap<&'static str, u64>,
@@ -291,6 +293,7 @@ impl Run {
         let mut cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
         cluster.joined_nodes_lead = config.layout.nodes > 1
             && (config.rates.join_ms == 0 || !config.seed.is_multiple_of(4));
+        cluster.identities.holds_feature_level = config.seed % 7 == 3;
         let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
         if config.rates.register_failover_ms > 0 {
             world.register_mut().lag_standby();
@@ -318,6 +321,7 @@ impl Run {
             bad_disks: BadDisks::default(),
             reconfigurations: reconfigure::Reconfigurations::default(),
             discarding: BTreeSet::new(),
+            stranger: None,
             register_backups: Vec::new(),
             struck: BTreeMap::new(),
             repaired: BTreeSet::new(),

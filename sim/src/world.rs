@@ -122,6 +122,13 @@ struct Host<P> {
     cpu: Option<cpu::Cpu>,
 }
 
+impl<P> Host<P> {
+    fn new(node: NodeId, profile: &Profile, randomness: Randomness) -> Self {
+        let disk = Disk::new(profile.disk.clone(), randomness.stream("disk", node.0));
+        Self { lives: 0, disk, own_disk: None, life: None, cpu: None }
+    }
+}
+
 struct Life<P> {
     process: P,
     me: Peer,
@@ -248,6 +255,10 @@ impl<S: Spawn> World<S> {
         &mut self.register
     }
 
+    pub(crate) const fn spawn_mut(&mut self) -> &mut S {
+        &mut self.spawn
+    }
+
     /// The periodic read of a node's shell.
     pub(crate) fn probe_register(&mut self, node: NodeId) {
         if let Some((me, outcome)) = self.live(node).zip(self.register.probe(self.now, node)) {
@@ -329,14 +340,8 @@ impl<S: Spawn> World<S> {
         if self.lost == Some(node) {
             return;
         }
-        let (profile, randomness) = (&self.profile, self.randomness);
-        let host = self.hosts.entry(node, || Host {
-            lives: 0,
-            disk: Disk::new(profile.disk.clone(), randomness.stream("disk", node.0)),
-            own_disk: None,
-            life: None,
-            cpu: None,
-        });
+        let randomness = self.randomness;
+        let host = self.hosts.entry(node, || Host::new(node, &self.profile, randomness));
         assert!(host.life.is_none(), "{node} starts while it lives");
         host.lives += 1;
         let me = peer(node, host.lives);

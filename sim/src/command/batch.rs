@@ -231,6 +231,12 @@ fn run_all(
             Mode::OldRebuild => &["configure.old_rebuild"],
             Mode::Operations => &[
                 "noticed.register_repaired",
+                "operations.copy_started",
+                "operations.drained_in_turn",
+                "operations.foreign_disk",
+                "operations.register_rebuilt",
+                "operations.rejoined",
+                "operations.settings_mixed",
                 "operations.joined_emptied",
                 "operations.joined_leader_lost",
                 "operations.lost_while_impaired",

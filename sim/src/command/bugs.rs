@@ -149,7 +149,9 @@ fn find(bug: Bug, seeds_max: u64, finds: u64) -> Found {
         _ if bug.id == InjectedBug::PreparedNotPushed.id() => Mode::OldRebuild,
         "I17" | "I26" | "I30" | "I31" | "I32" => Mode::Tables,
         oracle if oracle.starts_with("O20") => Mode::Liveness,
-        "O21" => Mode::Operations,
+        oracle if ["O21", "I36", "I37"].iter().any(|rule| oracle.starts_with(rule)) => {
+            Mode::Operations
+        }
         oracle if oracle.starts_with('K') => Mode::Kafka,
         _ => Mode::Native,
     };

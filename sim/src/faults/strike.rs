@@ -159,7 +159,8 @@ pub(crate) fn can_replace<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let is_spread = !target.shared_domains().is_empty();
     let domain_of = |slot: SlotId| {
         let placed = state.placed().into_iter().find(|other| seats.slot_of(*other) == slot);
-        let other = placed.unwrap_or(NodeId(slot.0));
+        let added = seats.sittings().iter().find(|assignment| assignment.seat == slot);
+        let other = placed.or(added.map(|assignment| assignment.node)).unwrap_or(NodeId(slot.0));
         let joined = state.membership.joined.of_node(other);
         is_spread
             .then(|| joined.map_or_else(|| label_of(other), |joined| joined.card.label.clone()))
@@ -180,9 +181,9 @@ pub fn has_replacement<S: Spawn>(world: &World<S>, node: NodeId) -> bool {
     let is_spare = |of: NodeId| {
         of != node
             && !is_placed(&of)
-            && !membership.seats.has_moved(of)
+            && membership.seats.is_assignable(of)
             && !membership.is_leaving(of)
-            && !membership.seats.is_prepared(of)
+            && (membership.seats.has_moved(of) || !membership.seats.is_prepared(of))
     };
     let replacement = membership.seats.replacement(node);
     replacement.is_some_and(|replacement| !membership.is_leaving(replacement))

@@ -48,6 +48,9 @@ impl Run {
 
     pub(super) fn judge_one(&mut self, happened: &Happened) -> Result<(), Violation> {
         self.record(happened);
+        if self.judge_stranger(happened)? {
+            return Ok(());
+        }
         if self.has_bad_disks() {
             self.watch_bad_disks(happened)?;
         }

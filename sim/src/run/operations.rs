@@ -6,14 +6,18 @@
 //! | `O21.verdict` | commits continue without any one node, if any node's status has said so |
 //! | `O21.ready` | the same if all nodes are ready, while links, disks and the register work |
 //! | `O21.regained` | after each operation, the nodes make those promises again without help |
+//! | `O21.reused` | a node that was drained and restored replaces another |
+//! | `O21.forgotten` | the register keeps a bounded number of departed nodes |
 
+mod mishaps;
 mod promises;
 
+use common::internal::{DEPARTED_KEPT, Feature};
 use common::joined::{DiskId, NodeCard};
 use common::message::Join;
 use common::{Knobs, NodeId, Prng, RequestId};
 
-use self::promises::Promise;
+use self::promises::{Promise, timeout_breaks};
 use super::liveness::scenario;
 use super::{
     ASK_AGAIN_MS, ASKS_MAX, LIVENESS_MS, MS, Options, Outcome, PROBE_MS, Run, WARM_UP_MS_MAX,
@@ -26,7 +30,9 @@ use crate::oracle::{Violation, violated};
 use crate::random::Randomness;
 use crate::timeline::Recorder;
 
-const OPERATIONS: u64 = 6;
+const OPERATIONS: u64 = 8;
+/// Joins in a row at one address.
+const REJOINS: u64 = DEPARTED_KEPT as u64 + 2;
 /// A broken link or a hung disk is in the status after this time.
 const DETECTION_MS: u64 = 800;
 
@@ -50,7 +56,10 @@ pub(super) fn run_seed(seed: u64, options: &Options, recorder: Option<Recorder>)
 impl Run {
     fn through_operations(&mut self, prng: &mut Prng) -> Result<(), Violation> {
         let first_new = self.config.layout.newcomer().0;
-        self.shared.borrow_mut().nodes.extend((first_new..first_new + OPERATIONS).map(NodeId));
+        self.shared
+            .borrow_mut()
+            .nodes
+            .extend((first_new..first_new + OPERATIONS + REJOINS).map(NodeId));
         self.shared.borrow_mut().forbid_deletions();
         self.start_all();
         self.until("streams", WARM_UP_MS_MAX, |run| run.shared.borrow().has_streams())?;
@@ -58,11 +67,19 @@ impl Run {
             self.until_promised(Promise::Ready)?;
             let node = *prng.pick(&self.nodes);
             let promise = *prng.pick(&[Promise::Verdict, Promise::Ready]);
-            match prng.below(7) {
+            match prng.below(13) {
                 0 => self.test_promise(Promise::Ready, prng)?,
                 1 | 2 => self.replace_host(self.nodes[0])?,
                 3 | 4 => self.empty_volume(node, prng)?,
                 5 => self.test_while_impaired(prng)?,
+                6 => self.mount_foreign_disk(node, prng)?,
+                7 => self.start_copy(prng)?,
+                8 => self.rebuild_register(node)?,
+                9 => self.mix_settings(node, prng)?,
+                10 if self.reuses_nodes() => self.drain_in_turn(prng)?,
+                11 if self.reuses_nodes() && !self.struck.contains_key("operations.rejoined") => {
+                    self.rejoin_often()?
+                }
                 _ => self.fail_over_to_old_register(prng)?,
             }
             self.until_promised(promise)?;
@@ -87,6 +104,51 @@ impl Run {
         Ok(())
     }
 
+    fn reuses_nodes(&self) -> bool {
+        self.world.register_state().membership.seats.configuration().has(Feature::NodeReuse)
+    }
+
+    /// More drains than there are standbys.
+    fn drain_in_turn(&mut self, prng: &mut Prng) -> Result<(), Violation> {
+        self.count("operations.drained_in_turn");
+        let log_count = self.config.layout.log_servers.len();
+        if self.nodes.len() == log_count {
+            self.join_at("standby:1".to_owned(), String::new())?;
+        }
+        for _ in log_count..=self.nodes.len() {
+            self.until_promised(Promise::Ready)?;
+            let node = *prng.pick(&self.world.register_state().placed());
+            self.world.say(|| format!("{node} is drained and restored"));
+            self.ask(node, Decision::Drain, 0);
+            let replaced = self.until("the replacement", LIVENESS_MS, |run| {
+                !run.world.register_state().placed().contains(&node)
+            });
+            timeout_breaks("O21.reused", replaced)?;
+            // The request to drain must not be repeated afterwards.
+            self.advance(ASK_AGAIN_MS)?;
+            self.ask(node, Decision::Restore, 0);
+            self.advance(DETECTION_MS)?;
+        }
+        Ok(())
+    }
+
+    /// A standby loses its volume again and again.
+    fn rejoin_often(&mut self) -> Result<(), Violation> {
+        self.count("operations.rejoined");
+        for count in 0..=REJOINS {
+            if let Some(last) = self.nodes.pop_if(|_| count > 0) {
+                self.world.crash(last, Crash::Kill);
+            }
+            self.join_at("again:1".to_owned(), String::new())?;
+        }
+        let joined = self.world.register_state().membership.joined;
+        let departed = joined.nodes().iter().filter(|joined| !self.nodes.contains(&joined.node));
+        if departed.count() > DEPARTED_KEPT {
+            violated!("O21.forgotten", "only {:?} are left of {joined:?}", self.nodes);
+        }
+        Ok(())
+    }
+
     /// A node of the cluster file keeps its id, and one that has joined gets a new one.
     fn empty_volume(&mut self, node: NodeId, prng: &mut Prng) -> Result<(), Violation> {
         self.world.say(|| format!("the volume of {node} is emptied"));
@@ -100,6 +162,7 @@ impl Run {
         self.count("operations.emptied");
         let disk = self.world.disk_mut(node);
         disk.files().into_iter().for_each(|file| disk.replace(file, None));
+        self.copy_file(node).write(None);
         self.bad_disks.ever_damaged.insert(node);
         self.oracles.forget_disk(node);
         self.world.start(node);

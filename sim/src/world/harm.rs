@@ -7,8 +7,8 @@ use common::wire::Envelope;
 use common::{Endpoint, Epoch, NodeId, Peer, Role};
 
 use super::cpu::{Cpu, CpuBudget};
-use super::{Event, Happened, Life, World};
-use crate::disk::{Crash, DiskProfile};
+use super::{Event, Happened, Host, Life, World};
+use crate::disk::{Crash, Disk, DiskProfile};
 use crate::network::Network;
 use crate::process::{Input, Spawn};
 use crate::workload::FIRST_CLIENT;
@@ -165,11 +165,15 @@ impl<S: Spawn> World<S> {
 
     /// From the next start on a node that is down finds a copy of another node's disk.
     pub fn lend_disk(&mut self, node: NodeId, other: NodeId) {
-        let mut copy = self.disk(other).clone();
+        self.mount(node, self.disk(other).clone());
+    }
+
+    /// Like [`Self::lend_disk`], with a snapshot of any disk.
+    pub(crate) fn mount(&mut self, node: NodeId, mut copy: Disk) {
         copy.crash(Crash::PowerCut);
         // Sectors that can't be read can't be copied either.
         copy.repair();
-        let host = self.host_mut(node);
+        let host = self.hosts.entry(node, || Host::new(node, &self.profile, self.randomness));
         assert!(
             host.life.is_none() && host.own_disk.is_none(),
             "{node} must be down, on its own disk"

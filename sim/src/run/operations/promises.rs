@@ -46,16 +46,18 @@ impl Run {
             self.count("operations.joined_leader_lost");
         }
         self.world.crash(node, *prng.pick(&[Crash::Kill, Crash::PowerCut]));
-        let wanted = self.shared.borrow().committed_count + COMMITS_MIN;
-        let resumed = self
-            .until("commits", RESUME_MS_MAX, |run| run.shared.borrow().committed_count >= wanted);
         let rule = match promise {
             Promise::Verdict => "O21.verdict",
             Promise::Ready => "O21.ready",
         };
-        timeout_breaks(rule, resumed)?;
+        timeout_breaks(rule, self.until_commits())?;
         self.world.start(node);
         Ok(())
+    }
+
+    pub(super) fn until_commits(&mut self) -> Result<(), Violation> {
+        let wanted = self.shared.borrow().committed_count + COMMITS_MIN;
+        self.until("commits", RESUME_MS_MAX, |run| run.shared.borrow().committed_count >= wanted)
     }
 
     pub(super) fn is_promised(&self, promise: Promise) -> bool {
@@ -95,7 +97,10 @@ impl Run {
     }
 }
 
-fn timeout_breaks(rule: &'static str, waited: Result<(), Violation>) -> Result<(), Violation> {
+pub(super) fn timeout_breaks(
+    rule: &'static str,
+    waited: Result<(), Violation>,
+) -> Result<(), Violation> {
     waited.map_err(|violation| match violation.rule {
         "O16.liveness" => Violation { rule, ..violation },
         _ => violation,
