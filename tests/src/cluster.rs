@@ -307,6 +307,12 @@ impl Cluster {
         self.site.addresses[place(id)].clone()
     }
 
+    /// Gives a stopped node another address in the definition.
+    pub fn change_address(&mut self, id: u64) {
+        self.site.addresses[place(id)] = free_address();
+        fs::write(self.definition(), self.definition_text("test", "tls")).unwrap();
+    }
+
     /// All addresses of the definition.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {

@@ -2,7 +2,9 @@
 
 mod balance;
 mod block_repair;
+mod identity;
 mod join;
 mod recover;
 mod replacement;
 mod serving;
+mod turnover;

@@ -96,8 +96,14 @@ impl Deployment {
 
     /// A deployment with the data that [`Self::save`] copied, and new addresses and certificates.
     pub(crate) fn restore(replicas: u64, saved: &Path) -> Self {
-        let deployment = Self::new(replicas);
+        let mut deployment = Self::new(replicas);
         deployment.copy_data(saved, deployment.root());
+        if replicas > 1 && deployment.directory(1).join("log/cluster").exists() {
+            let mut command = Command::new(&deployment.server);
+            command.args(["cluster", "move", "--force", "--cluster", "cluster.toml"]);
+            command.current_dir(deployment.root());
+            deployment.run(command, "").unwrap();
+        }
         deployment
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tests::binary;
 
-use crate::durability::deployment::{Deployment, Failure, Process, Stop, assert_error};
+use crate::durability::deployment::{Deployment, Failure, Process, Stop, assert_error, remove};
 use crate::durability::kafka_load::KafkaLoad;
 use crate::durability::model::{ALL, BULK, Model, Record, assert_records, pull};
 use crate::durability::projection::{CONSUMER, Projection};
@@ -48,6 +48,60 @@ fn rolling_upgrade_with_two_replicas() {
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn rolling_upgrade_with_three_replicas() {
     rolling_upgrade(3);
+}
+
+#[test]
+#[ignore = "needs 0.4.0; run by scripts/upgrade"]
+fn a_held_feature_level_allows_a_downgrade_and_a_raised_one_stops_the_old_release() {
+    const HOLD: &[&str] = &["--hold-feature-level=4"];
+    let old = old_binary();
+    let nodes = &mut Deployment::new(3);
+    nodes.server = old.clone();
+    nodes.start_all().unwrap();
+    let mut model = Model::create(nodes);
+    nodes.cli(&["table", "create", "t", "--columns", "k int primary key"]).unwrap();
+    let loads = [
+        Load::start(nodes, "new".to_owned(), binary(), &old),
+        Load::start(nodes, "old".to_owned(), &old, binary()),
+    ];
+    let mut ids = BTreeSet::new();
+    let steps = [(binary(), HOLD, Some(4)), (&old, &[], None), (binary(), &[], Some(5))];
+    for (server, options, level) in steps {
+        nodes.server = server.to_owned();
+        nodes.options = options;
+        for (id, stop) in [(1, Stop::Clean), (2, Stop::Kill), (3, Stop::Clean)] {
+            nodes.stop(&[id], stop);
+            model.write(nodes, ALL, 2).unwrap();
+            nodes.start_all().unwrap();
+            loads.iter().for_each(|load| load.wait_for_progress(nodes));
+            nodes.cli(&["table", "put", "t", "[1]", r#"{"k":1}"#]).unwrap();
+            model.assert_exact(nodes);
+        }
+        for id in nodes.nodes() {
+            let has_level = |nodes: &mut Deployment| {
+                let identity = &nodes.status(id)?["identity"];
+                ids.extend(identity["cluster_id"].as_str().map(str::to_owned));
+                Ok(identity["feature_level"].as_u64() == level)
+            };
+            nodes.wait_until(&format!("the level is {level:?}"), has_level).unwrap();
+        }
+    }
+    assert_eq!(ids.len(), 1, "the id outlasts the downgrade");
+    for load in loads {
+        let (stream, acknowledged) = load.finish(nodes);
+        assert_records(&stream, &pull(nodes, &stream, 0).unwrap(), &acknowledged);
+    }
+    assert!(!nodes.logs().contains("log_rebuild"), "an intact log was rebuilt");
+
+    nodes.stop_all(Stop::Clean);
+    nodes.server = old;
+    // The directory of n1 stops the old release, and the register stops it on an empty one.
+    remove(&nodes.directory(2));
+    for id in [1, 2] {
+        nodes.start(id, &[]);
+        assert!(nodes.wait_until_serving().is_err());
+        assert_eq!(nodes.take_halt(id), "unknown_format");
+    }
 }
 
 #[test]
@@ -121,7 +175,7 @@ fn deletion_needs_new_servers_and_keeps_old_clients_working() {
 }
 
 #[test]
-#[ignore = "needs an earlier release; run by scripts/upgrade"]
+#[ignore = "needs a release before 0.4.0; run by scripts/upgrade"]
 fn an_old_client_is_refused_a_typed_table() {
     let nodes = &mut Deployment::new(1);
     nodes.start_all().unwrap();

@@ -125,6 +125,27 @@ fn a_node_does_not_start_on_rot_and_leaves_its_log_as_it_is() {
 }
 
 #[test]
+fn a_corrupt_block_is_reported_over_restarts_until_it_is_intact() {
+    let filled = Filled::new();
+    let frame = &filled.inner_frames(2)[3];
+    let directory = filled.spoiled(frame, Place::Body);
+    let damaged =
+        |node: &Node| node.cli(&["status"]).one_json()["log"]["damage"]["damaged"].clone();
+    let mut node = Node::start(&directory, TINY_FILES);
+    let _ = node.try_cli(&["pull", "rows"]).with_code(5);
+    tests::wait_until(|| directory.join("damage").exists());
+    for _ in 0..2 {
+        node.kill();
+        node.start_again();
+        assert_eq!(damaged(&node), 1);
+    }
+    node.kill();
+    frame.flip_a_bit(&directory, Place::Body);
+    node.start_again();
+    tests::wait_until(|| damaged(&node) == 0);
+}
+
+#[test]
 fn rot_in_a_sealed_segment_ends_a_pull_at_its_place_and_nothing_else() {
     let filled = Filled::new();
     let frame = filled.inner_frames(2)[3].clone();

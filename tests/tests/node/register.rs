@@ -104,6 +104,41 @@ mod outage {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "postgres"), ignore = "needs PostgreSQL")]
+    fn the_status_shows_a_register_that_takes_no_writes_and_a_new_password_is_used() {
+        let server = RegisterServer::postgres();
+        let sql = |statement: &str| {
+            let done = server.sql_client("postgres").args(["-c", statement]).output().unwrap();
+            assert!(done.status.success(), "{done:?}");
+        };
+        sql("CREATE ROLE node LOGIN PASSWORD 'first'; GRANT ALL ON SCHEMA public TO node");
+        let directory = tempfile::tempdir().unwrap();
+        let password = directory.path().join("password");
+        fs::write(&password, "first").unwrap();
+        let url = format!("postgres://node@127.0.0.1:{}/postgres", server.port());
+        let options = ["--register", &url, "--register-password-file", password.to_str().unwrap()];
+        let node = Node::start(&directory.path().join("node"), &options);
+        let wait_for_state = |state: &str, error: &str| {
+            tests::wait_until(|| {
+                let register = &node.cli(&["status"]).one_json()["register"];
+                register["state"] == state && register["last_error"].to_string().contains(error)
+            });
+        };
+        for (value, state) in [("on", "unreachable"), ("off", "reachable")] {
+            sql(&format!("ALTER SYSTEM SET default_transaction_read_only = {value}"));
+            sql("SELECT pg_reload_conf()");
+            wait_for_state(state, "");
+        }
+        sql("REVOKE UPDATE ON millrace_register FROM node");
+        wait_for_state("unreachable", "permission denied");
+        sql("ALTER ROLE node PASSWORD 'second'");
+        wait_for_state("unreachable", "password");
+        sql("GRANT UPDATE ON millrace_register TO node");
+        fs::write(&password, "second").unwrap();
+        wait_for_state("reachable", "");
+    }
+
+    #[test]
     #[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
     fn a_node_outlives_its_etcd() {
         outlives_its_register("etcd", RegisterServer::etcd());

@@ -19,15 +19,19 @@ fn etcd_keeps_the_contract() {
 
 #[test]
 #[cfg_attr(not(feature = "etcd"), ignore = "needs etcd")]
-fn a_write_to_a_full_etcd_is_indeterminate() {
+fn a_write_to_a_full_etcd_is_indeterminate_and_its_probe_fails() {
     let server = RegisterServer::etcd_with_quota(1 << 20);
     run(async {
         let mut register = open(&server, "full", PATIENT_MS);
         read_patiently(&mut register).await;
+        assert!(matches!(register.probe().await, RegisterOutcome::Value(..)));
         let value = vec![7; REGISTER_BYTES_MAX];
         for revision in 0..1000 {
             match cas(&mut register, revision, &value).await {
-                RegisterOutcome::Indeterminate(what) if what.contains("space exceeded") => return,
+                RegisterOutcome::Indeterminate(what) if what.contains("space exceeded") => {
+                    while !format!("{:?}", register.probe().await).contains("space exceeded") {}
+                    return;
+                }
                 other => assert_eq!(other, written(revision + 1)),
             }
         }

@@ -83,7 +83,7 @@ fn a_corrupt_register_halts_and_is_rebuilt_from_summaries_with_a_log_absent() {
 }
 
 #[test]
-fn a_replacement_by_a_joined_node_must_be_stated_when_the_register_is_lost() {
+fn a_replacement_by_a_joined_node_is_stated_or_taken_from_the_logs_when_the_register_is_lost() {
     let root = tempfile::tempdir().unwrap();
     let (mut cluster, streams) = filled(root.path());
     cluster.start_joining(4);
@@ -95,12 +95,14 @@ fn a_replacement_by_a_joined_node_must_be_stated_when_the_register_is_lost() {
     let register = root.path().join("register");
     let older = fs::read(&register).unwrap();
     fs::remove_file(&register).unwrap();
-    assert_fails(recover(&cluster, &directories, &["--accept-loss"]), 3, "recover_placement");
     assert_fails(recover(&cluster, &directories, &["--replaced", "1=4"]), 3, "recover_placement");
     assert_fails(recover(&cluster, &directories, &["--replaced", "2=3"]), 2, "recover_input");
     assert!(!register.exists());
     // The older register knows the replacement.
-    for (round, options) in [(2, &["--replaced", "2=4"][..]), (3, &[])] {
+    for (round, options) in [(2, &["--replaced", "2=4"][..]), (3, &[]), (4, &[])] {
+        if round == 4 {
+            fs::remove_file(&register).unwrap();
+        }
         assert_eq!(recovered(&cluster, &directories, options)["action"], "rebuild_register");
         cluster.start_joining(4);
         start(&mut cluster, &[1, 3]);
@@ -108,6 +110,10 @@ fn a_replacement_by_a_joined_node_must_be_stated_when_the_register_is_lost() {
         kill(&mut cluster, &[1, 3, 4]);
         fs::write(&register, &older).unwrap();
     }
+    // Logs of earlier releases have no copy of the register.
+    let copies = directories.iter().map(|directory| directory.join("log/cluster"));
+    copies.chain([register]).for_each(|path| fs::remove_file(path).unwrap());
+    assert_fails(recover(&cluster, &directories, &["--accept-loss"]), 3, "recover_placement");
 }
 
 #[test]

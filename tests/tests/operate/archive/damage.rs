@@ -32,6 +32,9 @@ fn the_scrub_reports_damage_that_nobody_reads_until_those_records_are_trimmed() 
     scratch.flip(&history.records[10 * NAMES.len()].value);
     let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=1s"]);
     wait_for_problem(&node, "archive_damaged");
+    node.stop();
+    let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=1s"]);
+    assert!(status(&node)["damage"].is_string(), "a restart does not forget it");
     history.only(1).check_on(&node);
     let found = scratch.verify().with_code(5).one_json();
     assert_eq!(found["streams"][0], history.streams[0].0);
