@@ -433,7 +433,7 @@ impl DerefMut for PendingTransaction {
 /// The verdict of a transaction that has been submitted.
 ///
 /// Dropping it after a poll gives up: the transaction is not sent any more. If it is dropped without a poll,
-/// the transaction is sent, but not again once its request is lost.
+/// the transaction is sent, but not retried.
 #[derive(Debug)]
 #[must_use = "the verdict is lost with the future"]
 pub struct CommitFuture {

@@ -60,7 +60,6 @@ use common::{
 
 use self::state::{Commit, Phase, Sent};
 use super::call_start::CallStart;
-use super::caller::Caller;
 use super::ids::{Item, Key, LaneId, Owner};
 use super::lane::state::Turn;
 use super::request::state::{Ask, Reply};
@@ -301,7 +300,9 @@ impl Session {
         if let Phase::Sent(sent) | Phase::FenceSent(sent) = &mut commit.phase {
             sent.wait *= 2;
         }
-        if matches!(commit.phase, Phase::FenceSent(_)) || !self.is_given_up(cx, key) {
+        let is_fence = matches!(commit.phase, Phase::FenceSent(_));
+        self.require_callers(key);
+        if is_fence || !self.is_given_up(cx, key) {
             cx.send(sent.proxy, sent.epoch, request);
         }
         self.wake_sent(cx, key);
@@ -332,7 +333,7 @@ impl Session {
             }
             commit.phase = Phase::Fence;
             let lane = commit.lane;
-            self.callers_of(key).for_each(Caller::require_presence);
+            self.require_callers(key);
             self.alarms.clear(Item::Commit(key));
             self.ready.insert(Item::Commit(key));
             if let Some(lane) = lane {
@@ -428,6 +429,7 @@ impl Session {
     /// Handles an attempt that did not commit. Retries if the reason is transient and attempts and time
     /// remain; otherwise fails the commit with that reason.
     fn again(&mut self, cx: &mut Cx<'_>, key: Key, refusal: Refusal) {
+        self.require_callers(key);
         let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
         commit.attempts += 1;
         let passes = self.cluster.note_refusal(&refusal)

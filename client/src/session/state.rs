@@ -35,7 +35,7 @@ pub struct Session {
     pub(super) is_in_burst: bool,
     /// Calls that have started and not completed, excluding pulls.
     pub(super) in_flight: DequeMap<CallId, ()>,
-    /// Of the open calls that can be given up.
+    /// The callers of the open calls that can be given up.
     pub(super) callers: DequeMap<CallId, Caller>,
     /// Bytes of all transactions in flight and waiting.
     pub(super) bytes: u64,

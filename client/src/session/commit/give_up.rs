@@ -45,7 +45,12 @@ impl Session {
         }
     }
 
-    pub(super) fn callers_of(&self, key: Key) -> impl Iterator<Item = &Caller> {
+    /// Before a retry: from now on, the commit is sent only for callers that still have their futures.
+    pub(super) fn require_callers(&self, key: Key) {
+        self.callers_of(key).for_each(Caller::require_presence);
+    }
+
+    fn callers_of(&self, key: Key) -> impl Iterator<Item = &Caller> {
         let commit = &self.commits[&key];
         let owner = match commit.owner {
             Owner::Call(call) => Some(call),

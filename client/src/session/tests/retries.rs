@@ -6,6 +6,7 @@ use common::{Code, NodeId, Version};
 
 use super::fake::Fake;
 use super::scripted::{A, commit, count, error, line, read_version};
+use crate::session::caller::Caller;
 use crate::session::{Answer, CallId};
 
 #[test]
@@ -62,4 +63,21 @@ fn a_lost_commit_is_not_sent_again_once_its_reads_are_too_old() {
     let sent = count(&fake, "CommitRequest");
     assert_eq!(error(&mut fake, 1).code(), Code::TooOld);
     assert_eq!(count(&fake, "CommitRequest"), sent);
+}
+
+#[test]
+fn a_commit_that_nobody_awaits_is_not_retried() {
+    for is_refused in [true, false] {
+        let mut fake = Fake::connected(16);
+        match is_refused {
+            true => fake.refusal = Some(common::Refusal::new(Code::Overloaded, "over the quota")),
+            false => fake.lose = vec!["CommitRequest"],
+        }
+        let caller = Caller::default();
+        caller.leave();
+        fake.session.set_caller(CallId(1), caller);
+        commit(&mut fake, 1, line());
+        let error = error(&mut fake, 1);
+        assert!(error.to_string().contains("the caller gave up"), "{error}");
+    }
 }
