@@ -13,8 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use client::async_client::{Client, ConnectOptions};
-use common::internal::ClusterId;
-use common::internal::is_forgotten_among;
+use common::internal::{ClusterId, is_forgotten_among};
 use common::joined::{DiskId, NodeCard};
 use common::message::{ClusterView, NodeAddress};
 use common::register::{RegisterOp, RegisterOutcome, RegisterState};
@@ -104,13 +103,10 @@ impl JoinArgs {
         let disk = card.disk;
         let cluster = definition.map(|definition| definition.cluster.as_str());
         let id = read_register_copy(&directory)?.and_then(|copy| Some(copy.record()?.id));
-        let asked = ask(
-            self.join.clone(),
-            options,
-            card,
-            cluster,
-            known.as_ref().map(|known| (known.node, id)),
-        );
+        // Unlike `known`, this outlasts a change of the card.
+        let own =
+            Member::read(&directory)?.and_then(|old| Some(old.place(ca.clone(), &lock)?.node));
+        let asked = ask(self.join.clone(), options, card, cluster, own.map(|own| (own, id)));
         let asked = match &known {
             None => asked.await,
             Some(_) => match tokio::time::timeout(REFRESH_PATIENCE, asked).await {
@@ -118,15 +114,16 @@ impl JoinArgs {
                 Err(_) => Err(client::Error::new(Code::TimedOut, "nobody answers".to_owned())),
             },
         };
+        if let (Ok((node, _)), Some(own)) = (&asked, own)
+            && own.0 != *node
+        {
+            let what = format!(
+                "identity_clash: the directory is that of {own}, which this cluster does not know; \
+                 check the volume, or join with an empty directory"
+            );
+            return Err(Failure::refused(what).into());
+        }
         let place = match (asked, known) {
-            (Ok((node, _)), Some(known)) if known.node.0 != node => {
-                let what = format!(
-                    "identity_clash: the directory is that of {}, which this cluster does not know; \
-                     check the volume, or join with an empty directory",
-                    known.node
-                );
-                return Err(Failure::refused(what).into());
-            }
             (Ok((node, view)), known) => {
                 if known.is_none()
                     && let Some(state) = read_register(register, &directory).await?
