@@ -83,7 +83,6 @@ impl<'a> StreamArgument<'a> {
     }
 
     /// The error for a name that no stream has.
-    #[must_use]
     pub fn unknown(self) -> client::Error {
         let name = self.name.unwrap_or_default();
         client::Error::new(Code::UnknownStream, format!("no stream is named {name:?}"))

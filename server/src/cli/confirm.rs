@@ -30,7 +30,8 @@ impl Confirmation {
         if self.yes {
             return Ok(());
         }
-        let is_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+        let is_terminal =
+            io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
         let timeout = if is_terminal { TERMINAL_COUNT_TIMEOUT } else { SCRIPT_COUNT_TIMEOUT };
         // A deletion must work where a count does not, such as on a damaged stream.
         let loss = match tokio::time::timeout(timeout, Box::pin(loss)).await {

@@ -203,6 +203,11 @@ pub(super) async fn find_to_describe(client: &Client, name: &str) -> Result<comm
 /// For commands that change a stream: refuses internal streams.
 async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId> {
     let stream = find_stream(client, name).await?;
+    // Otherwise a repeated `stream delete s16` would go on to the stream of that name.
+    if let Some(id) = StreamArgument::parse(name).id.filter(|id| *id != stream) {
+        let detail = format!("{name:?} is both an id and a name; write name:{name} or id:{}", id.0);
+        return Err(Error::new(Code::BadName, detail).into());
+    }
     if client.handle().look_up(vec![Selector::Id(stream)]).await?.kind(stream)
         == Some(Kind::Internal)
     {
@@ -223,12 +228,19 @@ async fn delete(
     output: Output,
 ) -> Result<()> {
     let stream = find_changeable(client, name).await?;
-    if !force && let Some((cursor, _)) = client.handle().retention(stream).await?.lowest() {
-        let detail =
-            format!("stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force");
-        return Err(Error::new(Code::CursorHolds, detail).into());
-    }
+    let check_cursors = async || {
+        if !force && let Some((cursor, _)) = client.handle().retention(stream).await?.lowest() {
+            let detail = format!(
+                "stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force"
+            );
+            return Err(Error::new(Code::CursorHolds, detail));
+        }
+        Ok(())
+    };
+    check_cursors().await?;
     confirmation.ask(loss::by_deletion(client, stream)).await?;
+    // A consumer may have subscribed during the prompt.
+    check_cursors().await?;
     client.delete_stream(stream).await?;
     output.print(&json!({"name": name, "stream": stream.0}), || {
         format!("deleted {name} ({stream})")

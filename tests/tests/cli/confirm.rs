@@ -64,7 +64,8 @@ fn a_script_is_warned_and_yes_is_silent() {
     assert_eq!(stage.at_terminal(&trim(2), "").code, Some(1));
     assert_eq!(stage.values(&["orders"]).len(), 2);
     stage.passes(&format!("{} --yes", trim(2)));
-    stage.passes("stream delete orders");
+    stage.passes("append orders a");
+    stage.passes("stream delete orders >/dev/null");
 }
 
 #[test]

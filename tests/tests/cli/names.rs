@@ -49,6 +49,7 @@ fn a_name_comes_before_a_system_id_a_deleted_id_and_an_unused_id() {
         assert_eq!(stage.values(&[name]), [name]);
         assert_eq!(stage.values(&[&format!("id:{id}")]), [name]);
     }
+    assert!(stage.bash("millrace stream delete s16").with_code(3).stderr.contains("bad_name"));
     stage.node.cli(&["stream", "create", "2024"]);
     stage.node.cli(&["append", "2024", "a"]);
     let inspected = stage.bash("millrace inspect records $MILLRACE_DIR --stream 2024 -o json");
