@@ -1,7 +1,7 @@
 //! Turns copies of a cluster's directories into a new cluster.
 //!
-//! The new register is built from the logs, as a lost one is, and gets a new id. The directories follow. Until
-//! a node has started, the command can be repeated after a crash, or for directories on other hosts.
+//! The new register is built from the logs, as a lost one is, and gets a new id. The directories follow.
+//! Until a node has started, the command can be repeated after a crash, or for directories on other hosts.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use common::internal::{ClusterId, ClusterRecord};
 use common::register::RegisterState;
 use common::{NodeId, Prng};
 use millrace_host::definition::Definition;
-use millrace_host::host::internal::transfer_directory;
+use millrace_host::host::internal::{remove_member, transfer_directory};
 use millrace_host::host::seed;
 use millrace_host::register::RegisterOptions;
 
@@ -43,7 +43,8 @@ pub fn fork(
             _ => {
                 return Err(Failure::refused(format!(
                     "fork_register: the register of cluster {:?} is in use; give the new cluster \
-                     another register or name",
+                     another register or name. A node that has missed the fork needs an empty \
+                     directory",
                     definition.cluster
                 ))
                 .into());
@@ -55,8 +56,10 @@ pub fn fork(
         let Some(state) = state.filter(|_| !options.dry_run) else { return Ok(()) };
         report.cluster_id = state.record().map(|record| record.id.to_string());
         let mut locals = inputs.locals.values();
-        locals
-            .try_for_each(|local| transfer_directory(&local.directory, &definition.cluster, &state))
+        locals.try_for_each(|local| {
+            remove_member(&local.directory)?;
+            transfer_directory(&local.directory, &definition.cluster, &state)
+        })
     })
 }
 

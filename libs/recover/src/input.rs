@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
-use std::io::{BufReader, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -278,8 +278,8 @@ fn staged(local: &Local) -> Result<Option<(u64, u64)>> {
 }
 
 fn read_summaries(path: &Path) -> Result<Vec<Summary>> {
-    let reader = BufReader::new(File::open(path)?.take(SUMMARY_BYTES_MAX));
-    Ok(serde_json::from_reader::<_, SummaryFile>(reader)?.logs)
+    let text = io::read_to_string(File::open(path)?.take(SUMMARY_BYTES_MAX))?;
+    Ok(serde_json::from_str::<SummaryFile>(text.trim_start_matches('\u{feff}'))?.logs)
 }
 
 fn invalid(what: String) -> Failure {

@@ -80,7 +80,7 @@ impl Layout {
         });
         let is_empty = |node| logs.iter().any(|log| log.id() == node && log.starts.is_empty());
         if reuses_nodes {
-            // A pending replacement may have copied for another slot since. A new assignment discards its log.
+            // A pending replacement may have copied for another slot. A new assignment discards its log.
             layout.membership.seats.keep_assignments_of(&layout.log_servers);
         } else {
             layout.doubtful = layout.standbys.iter().copied().filter(|of| !is_empty(*of)).collect();

@@ -103,7 +103,7 @@ impl Report {
         let last = match (self.action, self.dry_run) {
             (Action::Fork, true) => "would make the directories part of a new cluster",
             (Action::Fork, false) => {
-                "repeat the command for directories on other hosts, then start the nodes"
+                "start the nodes, once this command has run on every host with a copy"
             }
             (Action::Salvage, true) => "would salvage the logs and rebuild the register",
             (Action::Salvage, false) => {

@@ -86,4 +86,5 @@ pub mod internal {
     pub use super::shell::Shell;
     pub use crate::identity::register_copy::{read_register_copy, write_register_copy};
     pub use crate::identity::transfer_directory;
+    pub use crate::member::remove_member;
 }

@@ -99,7 +99,11 @@ pub(crate) fn begin_life(directory: &Path, claim: Claim<'_>) -> Result<Peer> {
             let path = directory.join(FILE);
             let (path, is) = (path.display(), old.peer.node);
             let is_standalone = old.cluster.is_none() && is.0 > 2 * NODE_ID_MAX;
-            let hint = if is_standalone { "; see `millrace cluster adopt`" } else { "" };
+            let hint = match (is_standalone, is == node) {
+                (true, _) => "; see `millrace cluster adopt`",
+                (false, true) => "; for a deliberate copy, see `millrace cluster fork`",
+                (false, false) => "",
+            };
             let what = format!(
                 "{path} belongs to {is} of cluster {found:?}, not to {node} of cluster \
                 {cluster:?}{hint}"
@@ -132,7 +136,6 @@ pub fn belong_to(directory: &Path, cluster: &str) -> Result<()> {
 
 /// Makes a copied directory that of a node in the file of a new cluster. It can be repeated after a crash.
 pub fn transfer_directory(directory: &Path, cluster: &str, register: &RegisterState) -> Result<()> {
-    crate::member::remove(directory)?;
     if let Stored::Intact(old) = Identity::read(directory)? {
         Identity { cluster: Some(cluster.to_owned()), ..old }.write(directory)?;
     }

@@ -211,7 +211,8 @@ impl Member {
 }
 
 /// For a node that becomes one of a cluster file.
-pub(crate) fn remove(directory: &Path) -> Result<()> {
+#[doc(hidden)]
+pub fn remove_member(directory: &Path) -> Result<()> {
     for path in [COPY, FILE].map(|name| directory.join(name)).iter().filter(|path| path.exists()) {
         std::fs::remove_file(path).with_context(|| path.display().to_string())?;
     }
