@@ -16,7 +16,7 @@ use core::task::{Context, Poll};
 use std::collections::BTreeSet;
 
 use common::catalog::{Catalog, Kind};
-use common::internal::{Feature, NewStream, Selector};
+use common::internal::{Feature, FeatureLevel, NewStream, Selector};
 use common::message::{Place, ReadRows, Rows, StreamState};
 use common::packed::Compression;
 use common::{Code, Cx, Offset, Refusal, StreamId, Version};
@@ -218,7 +218,13 @@ impl SessionHandle {
     /// Fails unless the cluster's feature level has `feature`.
     #[doc(hidden)]
     pub async fn require(&self, feature: Feature) -> Result<(), Error> {
-        Ok(self.with(|session, _| session.feature_level()).await?.require(feature)?)
+        Ok(self.feature_level().await?.require(feature)?)
+    }
+
+    /// The cluster's feature level.
+    #[doc(hidden)]
+    pub async fn feature_level(&self) -> Result<FeatureLevel, Error> {
+        self.with(|session, _| session.feature_level()).await
     }
 
     /// Tells this cluster's log from those of others: the commit time of the catalog's first record, which a

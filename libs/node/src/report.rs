@@ -54,7 +54,16 @@ impl Node {
     fn connectivity(&self) -> Option<status::Connectivity> {
         let view = &self.connectivity;
         let own = view.heartbeat(self.peer.node)?;
-        let broken = view.broken_links().into_iter().map(|(a, b)| (a.to_string(), b.to_string()));
+        // A peer may remember a node that a rebuilt register lacks.
+        let is_member = |node: &NodeId| {
+            self.joined.of_node(*node).is_some()
+                || self.identity.as_ref().is_none_or(|identity| identity.may_be_file_node(*node))
+        };
+        let broken = view
+            .broken_links()
+            .into_iter()
+            .filter(|(a, b)| is_member(a) && is_member(b))
+            .map(|(a, b)| (a.to_string(), b.to_string()));
         Some(status::Connectivity {
             unreachable: names(&own.unreachable),
             broken_links: broken.collect(),

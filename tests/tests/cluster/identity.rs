@@ -73,6 +73,32 @@ fn a_joined_node_is_not_displaced_by_a_foreign_disk_or_by_its_own_copy() {
 }
 
 #[test]
+fn a_node_whose_address_was_taken_is_neither_listed_as_serving_nor_missed_after_a_rebuild() {
+    let mut rig = Rig::new(Roles::all(3), None).with_record("one");
+    let joined = rig.nodes.node_directory(4);
+    rig.nodes.start_joining(4);
+    rig.nodes.wait_until_serving(4);
+    rig.nodes.kill(4);
+    fs::remove_dir_all(&joined).unwrap();
+    rig.nodes.start_joining(4);
+    assert_eq!(rig.ready(4)["node"], "n5");
+    assert_eq!(rig.nodes.cli(&["node", "list"]).json()[3]["state"], "unreachable");
+
+    rig.kill_all();
+    rig.nodes.kill(4);
+    fs::remove_file(rig.register()).unwrap();
+    let _ = rig.offline("recover", &[&rig.directories()[..], &[joined]].concat()).with_code(0);
+    // Alone, it starts with the nodes that it remembers.
+    rig.nodes.start_joining(4);
+    rig.nodes.wait_for(4, "it runs", |status| status["node"] == "n5");
+    rig.start(&ALL);
+    rig.ready(4);
+    rig.nodes.wait_for(1, "no link is broken", |status| {
+        ["unreachable", "broken_links"].iter().all(|key| status["connectivity"][key] == json!([]))
+    });
+}
+
+#[test]
 fn a_copy_with_the_register_of_the_original_is_refused_by_every_command() {
     let mut production = Rig::new(Roles::all(3), None).with_record("one");
     production.kill_all();
@@ -101,7 +127,7 @@ fn a_forked_copy_is_a_new_cluster_also_if_its_directories_are_on_several_hosts()
     let [first, second, remote] = staging.directories();
     let summary = staging.root.path().join("summary");
     let summarize = ["cluster", "recover", "--dry-run", "-o=json", "--dir", text(&remote)];
-    fs::write(&summary, millrace(&summarize).with_code(0).stdout).unwrap();
+    fs::write(&summary, format!("\u{feff}{}", millrace(&summarize).with_code(0).stdout)).unwrap();
     let report = staging.offline("fork", &[first, second, summary]).with_code(0).one_json();
     let repeated = staging.offline("fork", &[remote]).with_code(0).one_json();
     assert_eq!(report["cluster_id"], repeated["cluster_id"]);

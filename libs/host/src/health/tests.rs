@@ -85,6 +85,19 @@ fn no_failure_is_tolerated_with_an_old_register_a_broken_link_or_a_restarted_log
 }
 
 #[test]
+fn a_lost_register_is_not_reported_as_a_lack_of_replicas() {
+    for (generations, code) in [(0, "register_behind"), (1, "not_enough_replicas")] {
+        let (_, _, codes) = judged(|nodes| {
+            nodes[1]["plan"] = Value::Null;
+            nodes[1]["replica_shortage"] = json!("min_replicas is 2");
+            nodes[1]["identity"] = json!({"cluster_id": "7"});
+            nodes[1]["recovery"]["generations"] = json!(generations);
+        });
+        assert!(codes.contains(&code), "{codes:?}");
+    }
+}
+
+#[test]
 fn settings_and_clocks_must_agree() {
     let (_, _, codes) = judged(|nodes| {
         nodes[0]["settings"] = json!({"audit": "1", "client_ca": "a"});

@@ -51,7 +51,18 @@ pub(super) struct Problems<'a> {
 
 impl Problems<'_> {
     fn check_minimum(&mut self) {
-        if let Some(what) = &self.cluster.own.replica_shortage {
+        let own = &self.cluster.own;
+        let Some(what) = &own.replica_shortage else { return };
+        // With an empty register, the leader waits for all log servers as in a new cluster.
+        let has_lost_register = own.plan.is_none()
+            && own.recovery.as_ref().is_some_and(|leader| leader.generations == 0)
+            && own.identity.as_ref().is_some_and(|identity| identity.cluster_id.is_some());
+        if has_lost_register {
+            let what = "the register is empty, although this cluster has served".to_owned();
+            let action =
+                "Check its URL. If it is lost, stop all nodes and run `millrace cluster recover`.";
+            self.add(Level::Critical, "register_behind", what, action);
+        } else {
             let action = "Start those nodes, or repair the network. If they are gone for good, lower the \
                 minimum with `millrace cluster configure --min-replicas`.";
             self.add(Level::Critical, "not_enough_replicas", what.clone(), action);

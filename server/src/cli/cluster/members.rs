@@ -32,7 +32,8 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
                 let seen = Survey::take(&args.connect).await?;
                 let plan = seen.plan().cloned().unwrap_or_default();
                 let leader = seen.leadership().cloned().unwrap_or_default();
-                risks::of_leaving(&plan, &leader, &seen.reachable(), &node.to_string())
+                let level = client.handle().feature_level().await?;
+                risks::of_leaving(&plan, &leader, level, &seen.reachable(), &node.to_string())
             }
         };
         client.change_member(node, change).await?;

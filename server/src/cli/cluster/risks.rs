@@ -1,11 +1,13 @@
 //! What draining or removing a node costs the cluster, judged from `cluster describe`.
 
+use common::internal::{Feature, FeatureLevel};
 use status::{Leadership, Plan};
 
 /// Warnings about `node` leaving. The leader refuses only what cannot work at all.
 pub(super) fn of_leaving(
     plan: &Plan,
     leader: &Leadership,
+    level: FeatureLevel,
     reachable: &[&str],
     node: &str,
 ) -> Vec<String> {
@@ -19,11 +21,16 @@ pub(super) fn of_leaving(
     if present.contains(&node) || absent.contains(&node) {
         let replacements = || members.replacements.iter();
         let is_standby = |name: &&str| {
-            let is_used = replacements()
-                .any(|replacement| replacement.node == *name || replacement.seat == *name);
+            let is_used = replacements().any(|replacement| {
+                replacement.node == *name
+                    || (replacement.seat == *name && !level.has(Feature::NodeReuse))
+            });
             !present.contains(name) && !absent.contains(name) && !is_used
         };
-        let has_replacement = replacements().any(|replacement| replacement.seat == node);
+        let own = replacements().find(|replacement| replacement.node == node);
+        let slot = own.map_or(node, |own| &own.seat);
+        let last = replacements().rfind(|replacement| replacement.seat == slot);
+        let has_replacement = last.is_some_and(|last| last.node != node);
         if !has_replacement && !staying.iter().any(is_standby) {
             warnings.push(format!(
                 "no standby can take the streams of {node}, so its data is still needed; join a \
@@ -67,7 +74,21 @@ mod tests {
         let plan = Plan { log_servers, absent, ..Plan::default() };
         let mut reachable = vec!["n1", "n2", "n3", "n4"];
         reachable.retain(|node| !unreachable.contains(node));
-        of_leaving(&plan, &Leadership { candidates, ..Leadership::default() }, &reachable, leaving)
+        let leader = Leadership { candidates, ..Leadership::default() };
+        of_leaving(&plan, &leader, FeatureLevel::CURRENT, &reachable, leaving)
+    }
+
+    #[test]
+    fn a_replaced_node_is_a_standby_from_level_5() {
+        let log_servers = ["n1", "n2", "n4"].map(String::from).to_vec();
+        let plan = Plan { log_servers, ..Plan::default() };
+        let mut leader = Leadership::default();
+        let replacement = status::Replacement { node: "n4".into(), seat: "n3".into() };
+        leader.members.replacements.push(replacement);
+        let count = |level| {
+            of_leaving(&plan, &leader, FeatureLevel(level), &["n1", "n2", "n3", "n4"], "n2").len()
+        };
+        assert_eq!([4, 5].map(count), [1, 0]);
     }
 
     #[test]

@@ -71,7 +71,12 @@ impl Survey {
                 Ok(json) => json.and_then(Report::new).map_err(|error| format!("{error:#}")),
                 Err(_) => Err(format!("no response within {NODE_PATIENCE:?}")),
             };
-            Surveyed { node: known.node.to_string(), address: known.address, report }
+            let node = known.node.to_string();
+            let report = report.and_then(|report| match report.status.node == node {
+                true => Ok(report),
+                false => Err(format!("{} has this address now", escaped(&report.status.node))),
+            });
+            Surveyed { node, address: known.address, report }
         });
         Ok(Self { nodes: join_all(requests).await })
     }
