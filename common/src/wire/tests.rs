@@ -66,9 +66,9 @@ fn messages_round_trip_and_payloads_are_not_copied() {
 
 #[test]
 fn peers_agree_on_the_highest_common_version() {
-    let ranges = [(1, 1), (1, 2), (1, 3), (2, 17), (17, 18), (0, 0), (2, 1)];
+    let ranges = [(1, 1), (1, 2), (1, 3), (2, 18), (18, 19), (0, 0), (2, 1)];
     let agreed = ranges.map(|(min, max)| negotiate(min, max));
-    assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(16), None, None, None]);
+    assert_eq!(agreed, [Some(1), Some(2), Some(3), Some(17), None, None, None]);
     assert_eq!(
         [1, 99, 100, 101, 110, 120, 130, 140, 150, 160, 170, 180, 190, 200, 210].map(protocol_of),
         [1, 1, 2, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14]

@@ -263,7 +263,7 @@ fn a_tail_that_is_cut_at_any_byte_opens_with_what_was_whole() {
     let on_disk = files(&killed.directory.join("log"));
     let segment = &on_disk[&file.name()];
     let mut clean = MemoryDisk::new(64 << 20);
-    for (name, bytes) in &on_disk {
+    for (name, bytes) in on_disk.iter().filter(|(name, _)| *name != "cluster") {
         let file = File::parse(name).unwrap();
         carry_out(&mut clean, DiskOp::Create { file, bytes: bytes.len() as u64 });
         write(&mut clean, file, 0, bytes);

@@ -256,10 +256,10 @@ fn damaged_files_beside_the_log_are_repaired_or_named() {
     for (file, flip_at) in [("ca.pem", 320), ("server.pem", 320), ("server.key", 100)] {
         with_each_damage(&directory.join("tls").join(file), flip_at, || halts(5, "corrupt_tls"));
     }
-    fs::write(&identity, "millrace 2\n").unwrap();
-    halts(3, "unsupported: format 2");
+    fs::write(&identity, "millrace 3\n").unwrap();
+    halts(3, "unsupported: format 3");
     halts(3, "millrace: unknown_format: ");
-    assert_eq!(fs::read(&identity).unwrap(), b"millrace 2\n");
+    assert_eq!(fs::read(&identity).unwrap(), b"millrace 3\n");
     for file in ["identity", "log/meta-0", "log/meta-1"] {
         fs::remove_file(directory.join(file)).unwrap();
     }

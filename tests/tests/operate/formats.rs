@@ -1,7 +1,8 @@
-//! Stored bytes of register formats 5 and 6, and of protocols 3, 4, 8, 9, and 11 to 14.
+//! Stored bytes of register formats and of protocols.
 
 use common::archive::{ArchiveId, Eviction};
 use common::configuration::{Configuration, PlacementChange, Reconfiguration, Sources};
+use common::internal::{ClusterId, ClusterRecord, FeatureLevel, FileNode, NodeProfile, Setting};
 use common::membership::{SlotId, SlotMap};
 use common::message::{
     CommitProbe, Configure, Copied, CopiedWithEvictions, Copy, Degraded, DegradedReason, MoveCopy,
@@ -24,6 +25,8 @@ const FRAMES_11: &[u8] = include_bytes!("../../data/formats/protocol-11");
 const FRAMES_12: &[u8] = include_bytes!("../../data/formats/protocol-12");
 const FRAMES_13: &[u8] = include_bytes!("../../data/formats/protocol-13");
 const FRAMES_14: &[u8] = include_bytes!("../../data/formats/protocol-14");
+const REGISTER_8: &[u8] = include_bytes!("../../data/formats/register-8");
+const FRAMES_17: &[u8] = include_bytes!("../../data/formats/protocol-17");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -210,6 +213,50 @@ fn the_frames_of_protocol_14_are_frozen() {
     assert!(wire::decode(&too_long.to_bytes(), PEER, PEER.node).is_err());
 }
 
+#[test]
+fn register_format_8_is_frozen() {
+    let mut state = RegisterState { epoch: Epoch(9), ..RegisterState::empty() };
+    state.membership.seats = slots_with_record();
+    assert_eq!(RegisterState::decode(REGISTER_8).unwrap(), state);
+    assert_eq!((state.encode()[4], &state.encode()[..]), (8, REGISTER_8));
+    for length in 1..REGISTER_8.len() {
+        assert!(RegisterState::decode(&REGISTER_8[..length]).is_err(), "{length} bytes");
+    }
+}
+
+#[test]
+fn the_frames_of_protocol_17_are_frozen() {
+    use common::message::{ClusterView, NodeView};
+    let view = ClusterView {
+        request: RequestId(7),
+        epoch: Epoch(9),
+        recovery_version: Version(5),
+        proxies: vec![PEER.endpoint(Role::Proxy(0))],
+        log_servers: vec![PEER.endpoint(Role::LogServer)],
+        absent: vec![NodeId(2)],
+        replication: 2,
+        seats: SlotMap::new(),
+        phase: "serving".to_owned(),
+        addresses: Vec::new(),
+        cluster: "orders".to_owned(),
+        joined_changes: 3,
+    };
+    let profile = NodeProfile {
+        cluster: Some(ClusterId(7)),
+        level: FeatureLevel(5),
+        address: Some("db1:7070".to_owned()),
+        settings: Setting::ALL.into_iter().zip(10..).collect(),
+    };
+    let mut heartbeat = NodeHeartbeat::default();
+    heartbeat.cluster = Some(ClusterId(7));
+    let written = [
+        frames([NodeView { view, profile }.into(), copy(slots_with_record()).into()], 17),
+        // Earlier releases ignore the id.
+        frames([heartbeat.into()], 4),
+    ];
+    assert_eq!(written.concat(), FRAMES_17);
+}
+
 /// Encodes messages of one protocol version, and checks that they decode to themselves.
 fn frames(messages: impl IntoIterator<Item = Message>, protocol: u16) -> Vec<u8> {
     let (server, mut written) = (PEER.endpoint(Role::LogServer), Vec::new());
@@ -242,6 +289,22 @@ fn slots_with_minimum() -> SlotMap {
     configuration.min_replicas = Some(2);
     seats.configure(configuration);
     seats
+}
+
+fn slots_with_record() -> SlotMap {
+    let mut slots = slots_with_minimum();
+    let address = Some("db1:7070".to_owned());
+    slots.reconfigure(|configuration| {
+        configuration.raise_feature_level(FeatureLevel(5));
+        configuration.record = Some(ClusterRecord {
+            id: ClusterId(7),
+            forked_from: Some(ClusterId(6)),
+            nodes: vec![FileNode { node: NodeId(1), address, is_removed: true }],
+            settings: Setting::ALL.into_iter().zip(10..).collect(),
+            assigned_in: vec![(NodeId(4), Epoch(8))],
+        });
+    });
+    slots
 }
 
 /// Every field of format 5 is set.

@@ -685,7 +685,7 @@ mod tests {
     #[test]
     fn each_connection_negotiates_its_protocol_version() {
         let mut rig = rig();
-        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 17, 16), (3, 3, 3), (4, 1, 1)]
+        for (incarnation, protocol_max, protocol) in [(1, 1, 1), (2, 18, 17), (3, 3, 3), (4, 1, 1)]
         {
             let hello = NodeHello { protocol_max, ..rig.hello(1, incarnation, 9) };
             assert_eq!(rig.verdict(&hello, 1), Ok(Believed::Linked { protocol }));
