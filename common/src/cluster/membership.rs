@@ -139,8 +139,8 @@ impl SlotMap {
         Self(sittings.copied().collect(), self.1.clone())
     }
 
-    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains, and
-    /// 17 if it has a feature level.
+    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains,
+    /// and 17 if it has a feature level.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let domains = self.configuration().domains.clone();

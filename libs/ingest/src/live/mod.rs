@@ -105,9 +105,7 @@ async fn check(
 ) -> Result<Settings> {
     if options.creates_typed && options.format != Format::Rows {
         return errors::refuse(Code::Malformed, "--typed needs --format rows");
-    } else if options.creates_typed {
-        client.handle().require(Feature::Schemas).await?;
-    } else if options.embeds_schemas {
+    } else if options.creates_typed || options.embeds_schemas {
         client.handle().require(Feature::Schemas).await?;
     }
     let settings = Settings::new(options, database.origin());

@@ -101,7 +101,10 @@ impl Run {
         if copy.world.register_state() != before {
             violated!("I36.copy", "the copy has written the register");
         }
-        let is_refusal = |event: &Happened| matches!(event, Happened::Halted(_, halt) if halt.reason == "cluster_copy");
+        let is_refusal = |event: &Happened| match event {
+            Happened::Halted(_, halt) => halt.reason == "cluster_copy",
+            _ => false,
+        };
         let count = copy.world.take_happened().into_iter().filter(is_refusal).count();
         if count != copy.nodes.len() {
             violated!("I36.copy", "{count} of {:?} have halted", copy.nodes);
