@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>millrace</groupId>
   <artifactId>millrace-parent</artifactId>
-  <version>0.3.0</version>
+  <version>0.5.0-dev</version>
   <packaging>pom</packaging>
   <modules>
     <module>client</module>

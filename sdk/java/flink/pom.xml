@@ -4,7 +4,7 @@
   <parent>
     <groupId>millrace</groupId>
     <artifactId>millrace-parent</artifactId>
-    <version>0.3.0</version>
+    <version>0.5.0-dev</version>
   </parent>
   <artifactId>millrace-flink</artifactId>
   <properties>
