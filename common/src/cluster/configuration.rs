@@ -55,6 +55,7 @@ pub struct Configuration {
     pub min_replicas: Option<u8>,
     #[doc(hidden)]
     #[rkyv(with = rkyv::with::Skip)]
+    #[rkyv(attr(doc(hidden)))]
     pub record: Option<ClusterRecord>,
     /// Only above [`FeatureLevel::STORED_MIN`], which a record implies.
     #[rkyv(with = rkyv::with::Skip)]
