@@ -212,7 +212,7 @@ impl SessionHandle {
     /// Whether the cluster serves subscriptions by prefix.
     #[doc(hidden)]
     pub async fn serves_prefixes(&self) -> Result<bool, Error> {
-        self.with(|session, _| session.feature_level().has(Feature::PrefixSubscriptions)).await
+        Ok(self.feature_level().await?.has(Feature::PrefixSubscriptions))
     }
 
     /// Fails unless the cluster's feature level has `feature`.

@@ -81,7 +81,7 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) {
 ///
 /// # Panics
 /// With `what`, when it never does.
-pub async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let wait = async {
         while !holds().await {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -132,9 +132,10 @@ impl Layout {
         let slots = self.log_servers.iter().map(|node| (seats.slot_of(*node), label(*node)));
         let spread = Placement::new(slots, self.replication);
         if spread.is_valid() {
-            let mut configuration = seats.configuration().clone();
-            (configuration.domains, configuration.is_spread) = (spread.shared_domains(), true);
-            seats.configure(configuration);
+            seats.reconfigure(|configuration| {
+                configuration.domains = spread.shared_domains();
+                configuration.is_spread = true;
+            });
         }
     }
 

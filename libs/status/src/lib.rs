@@ -41,7 +41,7 @@ objects! {
         resolvers: Vec<Resolver>,
         log: Log [summary],
         catalog: Catalog,
-        /// `None` from 0.4.0.
+        /// Releases up to 0.4.0 do not report it.
         #[serde(skip_serializing_if = "Option::is_none")]
         identity: Option<Identity> [summary],
         connectivity: Option<Connectivity>,

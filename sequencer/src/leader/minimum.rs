@@ -91,9 +91,7 @@ pub(super) fn adopt_minimum(
     };
     let has_old_node = !cluster.configuration().has(Feature::MinReplicas)
         && health.connectivity().links().any(may_be_old);
-    let mut configuration = membership.seats.configuration().clone();
-    if configuration.min_replicas.is_none() && !has_old_node {
-        configuration.min_replicas = file_minimum(cx);
-        membership.seats.configure(configuration);
+    if membership.seats.configuration().min_replicas.is_none() && !has_old_node {
+        membership.seats.reconfigure(|configuration| configuration.min_replicas = file_minimum(cx));
     }
 }

@@ -29,7 +29,9 @@ fn a_write_to_a_full_etcd_is_indeterminate_and_its_probe_fails() {
         for revision in 0..1000 {
             match cas(&mut register, revision, &value).await {
                 RegisterOutcome::Indeterminate(what) if what.contains("space exceeded") => {
-                    while !format!("{:?}", register.probe().await).contains("space exceeded") {}
+                    let fails =
+                        async || format!("{:?}", register.probe().await).contains("space exceeded");
+                    tests::eventually("the probe fails", fails).await;
                     return;
                 }
                 other => assert_eq!(other, written(revision + 1)),

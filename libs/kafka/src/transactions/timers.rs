@@ -57,8 +57,8 @@ impl Gateway {
         let deadlines = ongoing.map(|(id, row)| {
             let (key, timeout) =
                 ((id.clone(), row.begun), Duration::from_millis(row.timeout_ms.into()));
-            let left = timeout.saturating_sub(ages.age_of(Version(row.begun)));
-            let deadline = known.get(&key).copied().unwrap_or_else(|| now.plus(left));
+            let left = || timeout.saturating_sub(ages.age_of(Version(row.begun)));
+            let deadline = known.get(&key).copied().unwrap_or_else(|| now.plus(left()));
             (key, deadline)
         });
         deadlines.collect()

@@ -190,12 +190,12 @@ impl Cluster {
     /// With too few failure domains, replicas are placed without them, and a warning says so.
     pub(in crate::leader) fn spread_first_epoch(&self, plan: &mut EpochPlan) {
         let spread = self.spread(&plan.placed(), plan.replication);
-        let mut configuration = plan.seats.configuration().clone();
-        configuration.is_spread = true;
-        if spread.is_valid() {
-            configuration.domains = spread.shared_domains();
-        }
-        plan.seats.configure(configuration);
+        plan.seats.reconfigure(|configuration| {
+            configuration.is_spread = true;
+            if spread.is_valid() {
+                configuration.domains = spread.shared_domains();
+            }
+        });
     }
 
     /// The change in progress.
