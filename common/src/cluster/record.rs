@@ -25,7 +25,7 @@ pub struct ClusterId(pub u128);
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Archive, Serialize, Deserialize)]
 pub struct ClusterRecord {
     pub id: ClusterId,
-    /// The cluster whose disks this one began with.
+    /// Set in a register that `cluster fork` has built: the original's id, or this one if it had none.
     pub forked_from: Option<ClusterId>,
     /// The nodes of the cluster file, ascending.
     pub nodes: Vec<FileNode>,

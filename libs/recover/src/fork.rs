@@ -11,7 +11,7 @@ use common::internal::{ClusterId, ClusterRecord};
 use common::register::RegisterState;
 use common::{NodeId, Prng};
 use millrace_host::definition::Definition;
-use millrace_host::host::internal::{remove_member, transfer_directory};
+use millrace_host::host::internal::{has_archive, remove_member, transfer_directory};
 use millrace_host::host::seed;
 use millrace_host::register::RegisterOptions;
 
@@ -56,6 +56,7 @@ pub fn fork(
         let Some(state) = state.filter(|_| !options.dry_run) else { return Ok(()) };
         report.cluster_id = state.record().map(|record| record.id.to_string());
         let mut locals = inputs.locals.values();
+        report.needs_own_archive = locals.clone().any(|local| has_archive(&local.directory));
         locals.try_for_each(|local| {
             remove_member(&local.directory)?;
             transfer_directory(&local.directory, &definition.cluster, &state)
@@ -80,10 +81,9 @@ pub(crate) fn make_new(register: &mut RegisterState, definition: &Definition) {
     register.membership.joined = Default::default();
     register.membership.seats.keep_assignments_of(&listed);
     register.membership.seats.reconfigure(|configuration| {
-        configuration.record = Some(match configuration.record.take() {
-            Some(original) => ClusterRecord { id, forked_from: Some(original.id), ..original },
-            None => ClusterRecord::new(id),
-        });
+        let original = configuration.record.take().unwrap_or_else(|| ClusterRecord::new(id));
+        configuration.record =
+            Some(ClusterRecord { id, forked_from: Some(original.id), ..original });
     });
 }
 
@@ -91,6 +91,7 @@ fn is_unstarted_fork(register: &RegisterState, definition: &Definition, inputs: 
     let Some(record) = register.record() else { return false };
     let mut ids = inputs.logs.iter().filter_map(Summary::cluster_id);
     register.leader == NodeId::ZERO
+        && record.forked_from.is_some()
         && shares_address(record, definition)
         && is_current(register, &inputs.logs)
         && ids.all(|id| id == record.id || Some(id) == record.forked_from)

@@ -32,6 +32,8 @@ pub struct Report {
     /// Of a new cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_id: Option<String>,
+    #[serde(skip)]
+    pub(crate) needs_own_archive: bool,
     pub(crate) incomplete: Vec<String>,
     pub(crate) risk: Option<String>,
     streams: Vec<Stream>,
@@ -97,9 +99,13 @@ impl Report {
         if self.action == Action::Salvage {
             let caveat = "records after a stream's last known version may be lost without a trace";
             lines.push(caveat.to_owned());
+            lines.push("a transaction over several streams may remain in only some".to_owned());
         }
         lines.extend(self.kept.iter().map(|path| format!("previous contents kept in {path}")));
         lines.extend(self.cluster_id.iter().map(|id| format!("the new cluster has the id {id}")));
+        if self.needs_own_archive {
+            lines.push("it needs its own archive: run `millrace archive fork OLD NEW`".to_owned());
+        }
         let last = match (self.action, self.dry_run) {
             (Action::Fork, true) => "would make the directories part of a new cluster",
             (Action::Fork, false) => {
