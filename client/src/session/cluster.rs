@@ -288,7 +288,7 @@ impl Cluster {
         self.feature_level().has(Feature::PrefixSubscriptions)
     }
 
-    /// Views state the levels above 4. A lower one shows only in the protocol of a connection.
+    /// Views state the stored level. One below 4 shows only in the protocol of a connection.
     pub(super) fn feature_level(&self) -> FeatureLevel {
         let stated = self.view.as_ref().and_then(|view| view.seats.configuration().feature_level());
         let links = self.links.values().map(|link| FeatureLevel::of_protocol(link.protocol));

@@ -57,7 +57,7 @@ pub struct Configuration {
     #[rkyv(with = rkyv::with::Skip)]
     #[rkyv(attr(doc(hidden)))]
     pub record: Option<ClusterRecord>,
-    /// Only above [`FeatureLevel::STORED_MIN`], which a record implies.
+    /// Stored only above [`FeatureLevel::STORED_MIN`], which a record implies.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) level: Option<FeatureLevel>,
     /// The fields of later releases.

@@ -27,7 +27,7 @@ use super::slots::Domain;
 #[doc(hidden)]
 pub use super::slots::{ArchivedSlotId, SlotId, SlotIdResolver};
 use crate::configuration::Configuration;
-use crate::internal::Feature;
+use crate::internal::{ClusterRecord, Feature};
 use crate::joined::{JoinedNodes, NODE_ID_MAX, NodeCard};
 pub use crate::released::membership::*;
 use crate::{Epoch, NodeId};
@@ -139,14 +139,15 @@ impl SlotMap {
         Self(sittings.copied().collect(), self.1.clone())
     }
 
-    /// The part that a client needs to find streams. It requires protocol 3 only if it has failure domains,
-    /// and 17 if it has a feature level.
+    /// What a client needs to find streams, and the cluster's id and feature level. Failure domains require
+    /// protocol 3, and the other two 17.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let domains = self.configuration().domains.clone();
         let mut seats = Self(self.0.clone(), None);
-        let level = self.configuration().level;
-        seats.configure(Configuration { domains, level, ..Configuration::DEFAULT });
+        let level = self.configuration().feature_level();
+        let record = self.configuration().record.as_ref().map(|full| ClusterRecord::new(full.id));
+        seats.configure(Configuration { domains, record, level, ..Configuration::DEFAULT });
         seats
     }
 

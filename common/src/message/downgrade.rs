@@ -20,7 +20,10 @@ impl Message {
             Self::NodeView(full) => Some(full.view.clone().into()),
             Self::ClusterView(view) if view.seats.configuration().level.is_some() => {
                 let mut view = view.clone();
-                view.seats.reconfigure(|configuration| configuration.level = None);
+                view.seats.reconfigure(|configuration| {
+                    configuration.level = None;
+                    configuration.record = None;
+                });
                 Some(Self::ClusterView(view))
             }
             _ => None,

@@ -14,6 +14,7 @@ use resolver::role::Resolver;
 use sequencer::leader::Leader;
 use sequencer::versions::Sequencer;
 
+use crate::identity::Identity;
 use crate::internal::{Action, Context};
 use crate::proxy_jobs::HostedProxy;
 use crate::routing::role_cx;
@@ -148,6 +149,8 @@ impl Node {
             view.absent.clone_from(&hosted.plan.absent);
             view.replication = hosted.plan.replication;
             view.seats = hosted.plan.seats.for_clients();
+        } else if let Some(seats) = self.identity.as_ref().and_then(Identity::for_clients) {
+            view.seats = seats;
         }
         view
     }

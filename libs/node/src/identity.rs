@@ -15,6 +15,7 @@ use common::internal::{
     ClusterId, ClusterRecord, FeatureLevel, NodeProfile, Settings, register_copy,
 };
 use common::joined::JoinedNodes;
+use common::membership::SlotMap;
 use common::message::EpochPlan;
 use common::register::RegisterState;
 use common::{Halt, Incarnation, InjectedBug, InjectedBugs, Message, NodeId, Peer};
@@ -73,6 +74,11 @@ impl Identity {
 
     pub(crate) fn id(&self) -> Option<ClusterId> {
         self.record().map(|record| record.id)
+    }
+
+    /// Lets a joining node check the cluster's id while no epoch serves.
+    pub(crate) fn for_clients(&self) -> Option<SlotMap> {
+        Some(self.copy.as_ref()?.membership.seats.for_clients())
     }
 
     pub(crate) fn profile(&self, me: NodeId) -> NodeProfile {

@@ -20,7 +20,6 @@ use common::register::{RegisterOp, RegisterOutcome, RegisterState};
 use common::transport::tls::{ClientTls, DEVELOPMENT_NAME, Identity};
 use common::{Code, Epoch, NodeId, transport};
 use millrace_host::member::{Card, Member, MemberLock, Standing};
-use status::Status;
 
 use super::connect::is_development;
 use super::exit::{Exit, Failure};
@@ -202,8 +201,9 @@ async fn ask(
         }
     }
     if let Some((node, id)) = known_as {
-        check_cluster_id(&client, id).await?;
-        check_not_forgotten(node, &client.cluster().await?)?;
+        let view = client.cluster().await?;
+        check_cluster_id(id, &view)?;
+        check_not_forgotten(node, &view)?;
     }
     let node = client.join(card).await?;
     let mut view = client.cluster().await?;
@@ -220,12 +220,9 @@ async fn ask(
 }
 
 /// The leader would record a foreign directory as a new node, which takes this address from the right one.
-async fn check_cluster_id(client: &Client, own: Option<ClusterId>) -> Result<(), client::Error> {
-    let Some(own) = own else { return Ok(()) };
-    // A policy can deny the status. The node then halts once it meets the leader.
-    let status = client.status().await.ok().and_then(|json| Status::parse(&json).ok());
-    let theirs = status.and_then(|status| status.identity?.cluster_id);
-    theirs.filter(|theirs| *theirs != own.to_string()).map_or(Ok(()), |theirs| {
+fn check_cluster_id(own: Option<ClusterId>, view: &ClusterView) -> Result<(), client::Error> {
+    let theirs = view.seats.configuration().record.as_ref().map(|record| record.id);
+    own.zip(theirs).filter(|(own, theirs)| own != theirs).map_or(Ok(()), |(own, theirs)| {
         let what = format!("the log belongs to cluster {own}, but --join reaches cluster {theirs}");
         Err(client::Error::new(Code::WrongCluster, what))
     })

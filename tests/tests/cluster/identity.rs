@@ -73,6 +73,31 @@ fn a_joined_node_is_not_displaced_by_a_foreign_disk_or_by_its_own_copy() {
 }
 
 #[test]
+fn a_foreign_disk_does_not_become_a_member_where_a_policy_hides_the_status() {
+    let mut staging = Rig::new(Roles::all(3), None).with_record("staging");
+    staging.nodes.start_joining(4);
+    staging.nodes.wait_until_serving(4);
+    staging.nodes.kill(4);
+    staging.kill_all();
+    let mut production = Rig::new(Roles::all(3), None);
+    let policy = production.root.path().join("policy.toml");
+    fs::write(&policy, "[principals.anonymous]\ncluster_admin = true").unwrap();
+    for node in ALL {
+        let options = ["--policy", text(&policy), "--hold-feature-level=4"];
+        production.nodes.start_with_more(node, &options);
+    }
+    for node in ALL {
+        let has_id = |status: &Value| status["identity"]["cluster_id"].is_string();
+        production.nodes.wait_for(node, "it has an id", has_id);
+    }
+    fs::rename(staging.nodes.node_directory(4), production.nodes.node_directory(4)).unwrap();
+    let options = production.nodes.join_options(4);
+    let options = Vec::from_iter(options.iter().map(String::as_str));
+    assert_refused(production.nodes.run_to_end(4, &options), "wrong_cluster");
+    assert_eq!(production.nodes.cli(&["node", "list"]).json().len(), 3);
+}
+
+#[test]
 fn a_node_whose_address_was_taken_is_neither_listed_as_serving_nor_missed_after_a_rebuild() {
     let mut rig = Rig::new(Roles::all(3), None).with_record("one");
     let joined = rig.nodes.node_directory(4);
@@ -138,6 +163,13 @@ fn a_forked_copy_is_a_new_cluster_also_if_its_directories_are_on_several_hosts()
     staging.append("own");
     assert_eq!(staging.values(), ["shared", "own"]);
     assert_refused(staging.offline("fork", &production.directories()), "fork_register");
+
+    staging.kill_all();
+    for rig in [production, staging] {
+        fs::remove_file(rig.register()).unwrap();
+        let _ = rig.offline("recover", &rig.directories()).with_code(0);
+        assert_refused(rig.offline("fork", &rig.directories()), "fork_register");
+    }
 }
 
 #[test]

@@ -178,6 +178,38 @@ fn the_frames_of_protocol_12_are_frozen() {
 }
 
 #[test]
+fn a_view_has_only_the_id_and_the_level_and_older_clients_get_neither() {
+    let view = |seats| {
+        Message::from(common::message::ClusterView {
+            request: RequestId(1),
+            epoch: Epoch(2),
+            recovery_version: Version(3),
+            proxies: Vec::new(),
+            log_servers: Vec::new(),
+            absent: Vec::new(),
+            replication: 1,
+            seats,
+            phase: String::new(),
+            addresses: Vec::new(),
+            cluster: String::new(),
+            joined_changes: 0,
+        })
+    };
+    for level in [4, 5].map(FeatureLevel) {
+        let mut slots = SlotMap::new();
+        slots.reconfigure(|configuration| {
+            configuration.record.clone_from(&slots_with_record().configuration().record);
+            configuration.raise_feature_level(level);
+        });
+        let shown = slots.for_clients();
+        assert_eq!(shown.configuration().record, Some(ClusterRecord::new(ClusterId(7))));
+        assert_eq!(shown.configuration().feature_level(), Some(level));
+        assert_eq!(shown.protocol(), 17);
+        assert_eq!(view(shown).downgraded(), Some(view(SlotMap::new())));
+    }
+}
+
+#[test]
 fn the_frames_of_protocol_13_are_frozen() {
     use common::message::{
         CommitKind, CommitRequest, Durable, DurableWithoutReaders, KafkaCommit, LogState, PushAck,
