@@ -2,6 +2,8 @@
 //!
 //! `s17` is also a valid name, and no name has a colon.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use client::async_client::Client;
 use common::catalog::{AUDIT, Catalog};
@@ -16,6 +18,10 @@ pub struct StreamArgument<'a> {
     /// The argument as an id.
     pub id: Option<StreamId>,
 }
+
+/// Arguments such as `s17` that have turned out to be ids. A script then pays for one lookup, not one a line.
+#[derive(Default, Debug)]
+pub struct CheckedIds(BTreeMap<String, StreamId>);
 
 /// The stream of a name or an id.
 ///
@@ -34,6 +40,20 @@ pub async fn find_stream(client: &Client, name: &str) -> Result<StreamId> {
         }
     };
     Ok(found.ok_or_else(|| argument.unknown())?)
+}
+
+impl CheckedIds {
+    /// As [`find_stream`].
+    pub async fn find(&mut self, client: &Client, given: &str) -> Result<StreamId> {
+        if let Some(id) = self.0.get(given) {
+            return Ok(*id);
+        }
+        let stream = find_stream(client, given).await?;
+        if StreamArgument::parse(given).id == Some(stream) {
+            self.0.insert(given.to_owned(), stream);
+        }
+        Ok(stream)
+    }
 }
 
 impl<'a> StreamArgument<'a> {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use cli_support::stream_argument::CheckedIds;
 use client::async_client::Client;
 use client::{Transaction, conflict_key};
 use common::catalog::{Catalog, Kind};
@@ -15,7 +16,7 @@ use common::{Code, IdempotencyId, Refusal, StreamId, Version};
 use serde_json::json;
 
 use self::read::Read;
-use super::connect::{ConnectArgs, block_on, find_stream};
+use super::connect::{ConnectArgs, block_on};
 use super::exit::Exit;
 use super::lines::{Lines, check_size, excerpt, malformed};
 use super::output::Output;
@@ -57,6 +58,7 @@ pub(crate) fn run(args: &TxnArgs, output: Output) -> Result<Exit> {
         let mut lines = Lines::open(args.script.as_deref(), ESCAPE_EXPANSION)?;
         let client = args.connect.open().await?;
         let mut draft = Draft::default();
+        let mut ids = CheckedIds::default();
         let mut exits = Exits::default();
         while let Some(line) = lines.next().await? {
             let at = || lines.locate(line.number);
@@ -70,7 +72,7 @@ pub(crate) fn run(args: &TxnArgs, output: Output) -> Result<Exit> {
                     std::mem::take(&mut draft).commit(&client, output).await.with_context(at)?,
                 );
             } else {
-                draft.take(&client, text).await.map_err(with_code).with_context(at)?;
+                draft.take(&client, &mut ids, text).await.map_err(with_code).with_context(at)?;
                 draft.last_line = Some(line.number);
             }
         }
@@ -137,7 +139,7 @@ struct Draft {
 }
 
 impl Draft {
-    async fn take(&mut self, client: &Client, line: &str) -> Result<()> {
+    async fn take(&mut self, client: &Client, ids: &mut CheckedIds, line: &str) -> Result<()> {
         let words: Vec<&str> = line.split_whitespace().take(STATEMENT_WORDS_MAX + 1).collect();
         let mut bytes = |word: &str| {
             // A lower bound first, so that an oversized word is not copied.
@@ -169,16 +171,16 @@ impl Draft {
                 self.transaction.write(&bytes(begin)?, &bytes(end)?);
             }
             ["append", stream, value] => {
-                self.transaction.append(find_stream(client, stream).await?, bytes(value)?);
+                self.transaction.append(ids.find(client, stream).await?, bytes(value)?);
             }
             ["put", stream, key, value] => {
-                let stream = find_stream(client, stream).await?;
+                let stream = ids.find(client, stream).await?;
                 let key = bytes(key)?;
                 self.transaction.put(stream, key.clone(), bytes(value)?);
                 self.written.push((stream, key));
             }
             ["delete", stream, key] => {
-                let (stream, key) = (find_stream(client, stream).await?, bytes(key)?);
+                let (stream, key) = (ids.find(client, stream).await?, bytes(key)?);
                 self.transaction.delete(stream, key.clone());
                 self.written.push((stream, key));
             }

@@ -63,3 +63,16 @@ fn a_typed_table_that_is_named_like_its_own_id_shows_json_keys() {
     stage.node.cli(&["table", "put", "s16", "[1]", r#"{"id":1}"#]);
     assert_eq!(stage.node.cli(&["pull", "s16"]).one_json()["key"], "[1]");
 }
+
+#[test]
+fn a_script_checks_an_id_only_once() {
+    let stage = Stage::with_streams(&["orders"]);
+    let script = r"{
+        printf 'append s16 a\ncommit\n'
+        millrace pull orders --follow --limit 1 >&2
+        millrace stream create s16 >&2
+        echo 'append s16 b'
+    } | millrace txn";
+    let _ = stage.bash(script).with_code(0);
+    assert_eq!(stage.values(&["orders"]), ["a", "b"]);
+}
