@@ -58,9 +58,9 @@ impl Members {
         match self.homes().next() {
             Some(home) if !manifest.owners.is_empty() && !self.own(manifest) => {
                 Err(ErrorKind::Owner.with(format!(
-                    "{location} belongs to another copy of this cluster. If this is the original in a new \
-                    place, run `millrace archive transfer {location} --to {:016x}`. Otherwise give it its \
-                    own archive with `millrace archive fork`",
+                    "{location} belongs to another copy of this cluster. Give a copy or a fork its own \
+                    archive: `millrace archive fork {location} NEW`. Only if this cluster has replaced \
+                    the other, run `millrace archive transfer {location} --to {:016x}`",
                     home.directory
                 )))
             }

@@ -79,6 +79,16 @@ pub(super) async fn by_retention(
     Ok(Some(format!("lets retention delete {records} of {place}")))
 }
 
+/// The log has no ages of compacted records, so a policy deletes them with the first record after them.
+pub(super) async fn by_later_trim(client: &Client, stream: StreamId) -> Result<Option<String>> {
+    let Some((name, Kind::Plain)) = look_up(client, stream).await? else { return Ok(None) };
+    let snapshot = snapshot_of(client, &describe(client.handle(), stream).await?).await?;
+    Ok(snapshot.filter(|snapshot| snapshot.record_count > 0).map(|snapshot| {
+        let records = counted(snapshot.record_count, "compacted record");
+        format!("lets retention delete {records} of {name}, once it deletes a later record")
+    }))
+}
+
 /// The rows that already have this age.
 pub(super) async fn by_expiry(
     db: &Database,

@@ -73,6 +73,8 @@ fn the_records_of_a_snapshot_count() {
     let (stage, _) = with_orders(&[]);
     stage.node.cli(&["stream", "compact", "orders"]);
     stage.decline("stream delete orders", "6 records of orders");
+    stage.decline("stream retain orders --age 1d", "6 compacted records of orders");
+    stage.passes("stream retain orders --age 1d --yes");
     stage.passes("stream retain orders --age 7d");
     stage.node.cli(&["append", "orders", "a"]);
     stage.decline("stream retain orders --age 1ms", "7 records of orders");
@@ -129,6 +131,23 @@ fn a_prune_counts_the_records_that_no_later_backup_has() {
     let pruned = stage.bash(&format!("millrace {prune} -o json")).one_json();
     assert_eq!(pruned["removed"], 1);
     assert_eq!(pruned["oldest"]["records"], 2);
+}
+
+#[test]
+fn a_script_at_a_terminal_is_not_asked_but_a_wrapper_and_a_subshell_are() {
+    let (stage, _) = with_orders(&[]);
+    let files = r#"echo 'millrace stream delete orders && echo gone' >stream.sh
+        echo 'millrace "$@" -o json && echo gone' >wrapper.sh"#;
+    let typed = |line: &str| {
+        let shell = "HISTFILE= script -qec 'bash --norc --noediting' /dev/null";
+        stage.bash(&format!("{files}; printf '%s\\n' '{line}; exit' n | {shell}"))
+    };
+    for line in ["bash wrapper.sh stream delete orders", "(millrace stream delete orders && pwd)"] {
+        let shown = typed(line).with_code(1).stdout;
+        assert!(shown.contains(PROMPT), "{line}: {shown}");
+    }
+    let shown = typed("bash stream.sh orders").with_code(0).stdout;
+    assert!(shown.contains("deletes_records") && shown.contains("gone"), "{shown}");
 }
 
 /// Returns the three versions of `orders`, which have 1, 3 and 2 records.

@@ -13,6 +13,7 @@ use millrace_host::host::SystemRuntime;
 use serde_json::json;
 
 use super::{SourceArgs, with_exit_code};
+use crate::cli::confirm::Confirmation;
 use crate::cli::connect::block_on;
 use crate::cli::exit::Exit;
 use crate::cli::output::Output;
@@ -49,6 +50,8 @@ pub(crate) struct TransferArgs {
     /// The `archive.directory_id` in the status of any node of the new owner.
     #[arg(long, value_name = "ID", value_parser = directory_id)]
     to: u64,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub(crate) fn run(verb: &ArchiveVerb, output: Output) -> Result<Exit> {
@@ -64,8 +67,15 @@ pub(crate) fn run(verb: &ArchiveVerb, output: Output) -> Result<Exit> {
                 hold.failure.iter().for_each(warn_unheld);
                 args.report(output)
             }
-            ArchiveVerb::Transfer(TransferArgs { source, to }) => {
-                transfer_archive(&source.reader()?, &runtime, *to).await?;
+            ArchiveVerb::Transfer(TransferArgs { source, to, confirmation }) => {
+                let reader = source.reader()?;
+                let loss = format!(
+                    "takes {} from the cluster that wrote it. If that cluster still exists, it can lose \
+                    all its evicted records; a copy needs `millrace archive fork` instead",
+                    source.source
+                );
+                confirmation.ask(async { Ok(Some(loss)) }).await?;
+                transfer_archive(&reader, &runtime, *to).await?;
                 let owner = format!("{to:016x}");
                 output.print(&json!({"archive": source.source, "owner": owner}), || {
                     format!("{} belongs to the cluster with the directory {owner}", source.source)

@@ -11,7 +11,7 @@ use common::retention::{Cursor, Policy, Retention};
 use common::{StreamId, Version, WallTime};
 
 use super::policy_text;
-use crate::cli::loss::by_retention;
+use crate::cli::loss::{by_later_trim, by_retention};
 
 pub(super) async fn create(client: &Client, new: &NewCursor) -> Result<Option<String>> {
     let latest = client.read_version().await?;
@@ -65,6 +65,12 @@ pub(super) async fn set_policy(
 ) -> Result<Option<String>> {
     let loss = by_retention(client, &[stream], &|retention| retention.policy = policy).await?;
     let current = client.handle().retention(stream).await?.policy;
+    let is_lower = |new, old| new > 0 && (old == 0 || new < old);
+    let keeps_less =
+        is_lower(policy.age_ms, current.age_ms) || is_lower(policy.bytes, current.bytes);
+    if loss.is_none() && keeps_less {
+        return by_later_trim(client, stream).await;
+    }
     if !policy.is_none() || current.is_none() {
         return Ok(loss);
     }

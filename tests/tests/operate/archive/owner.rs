@@ -89,7 +89,8 @@ fn a_node_on_another_disk_archives_again_after_a_transfer() {
     let node = scratch.start_with_archive("moved", "archive", &[]);
     let id = status(&node)["directory_id"].as_str().unwrap().to_owned();
     wait_for_error(&node, &format!("--to {id}"));
-    let _ = millrace(&["archive", "transfer", &scratch.text("archive"), "--to", &id]).with_code(0);
+    let transfer = millrace(&["archive", "transfer", &scratch.text("archive"), "--to", &id]);
+    assert!(transfer.with_code(0).stderr.contains("can lose all its evicted records"));
     run(async { history.write(&node.client().await, 2 * BUDGET_COMMITS).await });
     wait_until_evicted(&node, &history);
     history.check_on(&node);
