@@ -79,7 +79,7 @@ pub(crate) const KINDS: &[(Target, &[Damage])] = {
 };
 
 /// Damages a stopped copy of the template.
-pub(crate) fn apply(template: &Template, nodes: &Deployment, target: Target, damage: Damage) {
+pub(crate) fn apply(template: &Template, nodes: &mut Deployment, target: Target, damage: Damage) {
     let earlier = match (damage, target) {
         (Damage::Restored, _) => &template.backup,
         (_, Target::CompactedSegment) => &template.compacted.data,
@@ -104,6 +104,9 @@ pub(crate) fn apply(template: &Template, nodes: &Deployment, target: Target, dam
             Damage::RolledBack | Damage::Restored => replace(name, earlier.path(), nodes.root()),
         }
         assert!(!changes(path, &before).is_empty(), "the damage left {} intact", name.display());
+    }
+    if matches!((target, damage), (Target::Register, Damage::Restored)) {
+        nodes.record_addresses();
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use common::register::RegisterState;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -98,13 +99,29 @@ impl Deployment {
     pub(crate) fn restore(replicas: u64, saved: &Path) -> Self {
         let mut deployment = Self::new(replicas);
         deployment.copy_data(saved, deployment.root());
-        if replicas > 1 && deployment.directory(1).join("log/cluster").exists() {
-            let mut command = Command::new(&deployment.server);
-            command.args(["cluster", "move", "--force", "--cluster", "cluster.toml"]);
-            command.current_dir(deployment.root());
-            deployment.run(command, "").unwrap();
-        }
+        deployment.record_addresses();
         deployment
+    }
+
+    /// Makes saved data look as if it had been written at this deployment's addresses.
+    pub(crate) fn record_addresses(&mut self) {
+        if self.replicas == 1 || !self.directory(1).join("log/cluster").exists() {
+            return;
+        }
+        let mut command = Command::new(&self.server);
+        command.args(["cluster", "move", "--force", "--cluster", "cluster.toml"]);
+        command.current_dir(self.root());
+        self.run(command, "").unwrap();
+        for id in self.nodes() {
+            let path = self.directory(id).join("log/cluster");
+            let mut copy = RegisterState::decode(&fs::read(&path).unwrap()).unwrap();
+            copy.membership.seats.reconfigure(|configuration| {
+                for known in &mut configuration.record.as_mut().unwrap().nodes {
+                    known.address = self.addresses.get(&known.node.0).cloned();
+                }
+            });
+            fs::write(path, copy.encode()).unwrap();
+        }
     }
 
     /// Copies the data directories and the register. Running nodes are suspended for the copy.

@@ -54,7 +54,7 @@ impl Row {
     fn run(&self, template: &Template) -> Option<String> {
         let mut nodes = template.deploy();
         let result = catch_unwind(AssertUnwindSafe(|| {
-            damage::apply(template, &nodes, self.target, self.damage);
+            damage::apply(template, &mut nodes, self.target, self.damage);
             outcome::check(template, &mut nodes, self.target, self.damage)
         }));
         println!("{}: {}", self.name, result.as_deref().unwrap_or("FAILED"));
