@@ -8,7 +8,7 @@ from interop.drill.programs import install_sdk, old_binary
 from interop.harness import Context, raise_open_file_limit
 from interop.millrace import binary
 
-RELEASE = "0.3.0"
+RELEASE = "0.4.0"
 
 
 def check(context: Context) -> str:
