@@ -92,6 +92,7 @@ pub async fn groups(
     runtime: Rc<dyn Runtime>,
 ) -> Result<Vec<GroupReport>, Failure> {
     let store = Store::new(session, runtime);
+    store.load_first().await?;
     report(&store, &Ranges::new(store.clone(), &Knobs::default(), READ_TIMEOUT), |_| true).await
 }
 

@@ -18,6 +18,8 @@ use crate::runtime::Rounds;
 
 /// How long a request waits for one read from the cluster.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// A load replays every change since the last snapshot, which takes a busy cluster longer than one read.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a transaction is retried, and how long its outcome is awaited.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKOFF_MS_MAX: u64 = 64;
@@ -82,6 +84,12 @@ impl Store {
     /// The state includes every commit that was acknowledged longer ago than this.
     pub(crate) fn staleness(&self) -> Duration {
         self.refreshed_at.get().map_or(Duration::MAX, |at| self.runtime.now().since(at))
+    }
+
+    /// For a store that nothing else uses yet, and whose caller does not retry.
+    pub(crate) async fn load_first(&self) -> Result<()> {
+        let load = self.follow(self.session.read_version().await?);
+        Ok(self.runtime.timeout(LOAD_TIMEOUT, load).await.ok_or_else(Failure::unavailable)??)
     }
 
     /// Brings in every commit that was acknowledged before this call (I4).
