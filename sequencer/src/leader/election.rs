@@ -149,12 +149,19 @@ impl Leader {
     /// The epoch that this node leads, unless another candidate should try instead.
     #[must_use]
     pub fn led_epoch(&self, now: Time, knobs: &Knobs) -> Option<Epoch> {
-        // A catch-up can take long, and no other leader could shorten it.
-        let is_progressing = matches!(self.phase, Phase::Serving) || self.catch_up_plan().is_some();
         let patience = self.health.scaled(knobs.recovery_patience_ms);
-        let is_stuck = !is_progressing && now.since(self.timeouts.recovering_since()) > patience;
+        let is_stuck = !self.is_progressing() && now.since(self.timeouts.progress_at()) > patience;
         let leads = self.election.is_leading() || self.leads_alone();
         (leads && !is_stuck && self.has_register(now, knobs)).then_some(self.epoch)
+    }
+
+    /// A catch-up and the return after it can take long, and no other leader could shorten them.
+    pub(super) fn is_progressing(&self) -> bool {
+        match (&self.phase, &self.plan) {
+            (Phase::Serving, _) => true,
+            (Phase::Recruiting { .. }, Some(plan)) => self.replicas.takes_back_absent(plan),
+            _ => self.catch_up_plan().is_some(),
+        }
     }
 
     /// The only candidate never sets `is_leading`, but other nodes must still learn that it leads.

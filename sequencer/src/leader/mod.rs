@@ -421,7 +421,7 @@ impl Leader {
     /// Starts a recovery because of `cause`, or restarts the running one.
     fn recover(&mut self, cx: &mut Cx<'_>, cause: &'static str) {
         if matches!(self.phase, Phase::Idle | Phase::Following | Phase::Serving) {
-            self.timeouts.begin_recovery(cx.now);
+            self.timeouts.note_progress(cx.now);
             self.history.begin(cx.now, cause);
         } else {
             self.history.start_over();

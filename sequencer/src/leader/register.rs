@@ -154,7 +154,7 @@ impl Leader {
     fn claim(&mut self, cx: &mut Cx<'_>) {
         self.plan = None;
         if self.election.end_wait().is_some() {
-            self.timeouts.begin_recovery(cx.now);
+            self.timeouts.note_progress(cx.now);
         }
         let wanted = RegisterState {
             epoch: self.cluster.state().epoch.plus(1),

@@ -15,8 +15,8 @@ const FAR_FINDINGS: u32 = 4;
 pub(super) struct Timeouts {
     /// When the phase began.
     since: Time,
-    /// When the present recovery began.
-    recovering_since: Time,
+    /// When the present recovery began, or last waited for a log server that copies.
+    progress_at: Time,
     /// The backoff for resending the phase's requests. It starts short, as a peer may only be opening its
     /// log.
     pacing: Backoff,
@@ -40,8 +40,8 @@ struct Distance {
 }
 
 impl Timeouts {
-    pub(super) const fn begin_recovery(&mut self, now: Time) {
-        self.recovering_since = now;
+    pub(super) const fn note_progress(&mut self, now: Time) {
+        self.progress_at = now;
     }
 
     pub(super) fn begin_phase(&mut self, now: Time) {
@@ -93,8 +93,8 @@ impl Timeouts {
         self.since
     }
 
-    pub(super) const fn recovering_since(&self) -> Time {
-        self.recovering_since
+    pub(super) const fn progress_at(&self) -> Time {
+        self.progress_at
     }
 
     pub(super) const fn late_count(&self) -> u32 {

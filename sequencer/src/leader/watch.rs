@@ -50,6 +50,9 @@ impl Leader {
     /// Restarts the recovery if a node that was found does not respond, since the next attempt may do without
     /// it. Each attempt gets more time, so that a slow node that is needed eventually succeeds.
     pub(super) fn start_over_when_late(&mut self, cx: &mut Cx<'_>) {
+        if self.is_progressing() {
+            self.timeouts.note_progress(cx.now);
+        }
         if self.is_silent_in_recovery(cx) {
             self.timeouts.note_late();
             cx.mark(Mark::SilentInRecovery);

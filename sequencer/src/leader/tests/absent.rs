@@ -219,6 +219,25 @@ fn one_that_is_too_far_away_to_be_found_in_time_is_waited_for_longer_the_next_ti
 }
 
 #[test]
+fn a_long_return_does_not_count_as_a_stuck_recovery() {
+    let knobs = Knobs::small();
+    let too_long = 2 * Duration::from_millis(knobs.recovery_patience_ms);
+    let mut world = after_a_generation_of_both(2);
+    pass_finding(&mut world);
+    world.run_until_serving();
+    let near = CaughtUp { through: Version(OLD_END), is_near: true };
+    world.run(Some(from_rival(Role::LogServer, 2, near)));
+    assert_eq!(world.leader.led_epoch(world.now.plus(too_long), &knobs), None);
+    let view = sign_of_life(&mut world);
+    world.run(Some(from_rival(Role::Node, 3, view)));
+    world.now = world.now.plus(too_long);
+    assert_eq!(world.leader.led_epoch(world.now, &knobs), Some(Epoch(3)));
+    // The same leader makes the next attempt, which gets more time.
+    world.run(Some(Event::Timer(RETRY)));
+    assert_eq!(world.leader.led_epoch(world.now, &knobs), Some(Epoch(4)));
+}
+
+#[test]
 fn a_return_that_is_refused_costs_one_attempt_and_then_waits() {
     let mut world = after_a_generation_of_both(2);
     pass_finding(&mut world);
