@@ -51,7 +51,7 @@ mod ids;
 mod lane;
 mod operation;
 mod pull;
-mod request;
+pub(crate) mod request;
 mod results;
 mod retention;
 mod shared_read;

@@ -17,6 +17,7 @@ use core::time::Duration;
 
 use common::internal::Selector;
 use common::message::Message;
+use common::table::TABLE_SERVERS;
 use common::{
     Backoff, Code, Cx, Endpoint, Epoch, Refusal, RequestId, Role, StreamId, Time, Version,
 };
@@ -64,6 +65,7 @@ impl Session {
                 backoff: Backoff::default(),
                 rotation,
                 damage_count: 0,
+                refusals: Vec::new(),
                 timeouts: 0,
                 is_announced: false,
                 deadline,
@@ -149,14 +151,11 @@ impl Session {
                 holders.get(place).copied()
             }
             Ask::Rows(read) => {
-                let servers = self.cluster.table_servers(read.table);
-                if servers.is_empty() && !self.cluster.holders(read.table).is_empty() {
-                    let refusal =
-                        Refusal::new(Code::Unsupported, "the nodes' release serves no tables");
+                if let Some(refusal) = self.unserved(request, read.table) {
                     self.deliver(cx, key, Reply::Refused(refusal));
                     return true;
                 }
-                servers.get(request.rotation % servers.len().max(1)).copied()
+                request.pick_server(&self.cluster.table_servers(read.table))
             }
             Ask::Catalog(_) | Ask::Ledger(_) => {
                 let is_new = match &request.ask {
@@ -187,6 +186,19 @@ impl Session {
         };
         self.send_request(cx, key, target);
         true
+    }
+
+    /// Why no node serves a read of rows. `None` while one may, even if it is not connected yet.
+    fn unserved(&self, request: &Request, table: StreamId) -> Option<Refusal> {
+        let servers = self.cluster.table_servers(table);
+        let connected_count = self.cluster.holders(table).len();
+        if servers.is_empty() && connected_count > 0 {
+            return Some(Refusal::new(Code::Unsupported, "the nodes' release serves no tables"));
+        }
+        let (_, refusal) = request.refusals.last()?;
+        let has_all =
+            servers.len() == TABLE_SERVERS || connected_count == self.cluster.holder_count(table);
+        (has_all && request.pick_server(&servers).is_none()).then(|| refusal.clone())
     }
 
     fn send_request(&mut self, cx: &mut Cx<'_>, key: Key, target: Endpoint) {
@@ -226,6 +238,12 @@ impl Session {
             let mut refusal = Refusal::new(Code::TimedOut, detail);
             if matches!(request.ask, Ask::ReadVersion) {
                 refusal = self.cluster.explain(refusal);
+            }
+            // The other server has stayed out of reach, so a repeated read would end the same way.
+            if let Ask::Rows(read) = &request.ask
+                && request.pick_server(&self.cluster.table_servers(read.table)).is_none()
+            {
+                refusal = request.refusals.pop().map_or(refusal, |(_, last)| last);
             }
             return self.deliver(cx, key, Reply::Refused(refusal));
         }
@@ -306,6 +324,12 @@ impl Session {
         let refusal = refused.refusal;
         let passes = self.cluster.note_refusal(&refusal) || refusal.code() == Code::Overloaded;
         let request = self.requests.get_mut(&key).expect("numbers lead to requests");
+        if let (Ask::Rows(_), Some(server)) = (&request.ask, request.target)
+            && is_not_served(refusal.code())
+        {
+            request.refusals.push((server.node, refusal));
+            return self.retarget(cx, key, Duration::ZERO, false);
+        }
         // Another replica may have the ids that this one could not read.
         let lacks_ids =
             matches!(request.ask, Ask::FindId { .. }) && refusal.code() == Code::Corrupt;
@@ -381,6 +405,15 @@ impl Session {
         }
         self.reroute_pullers(cx);
     }
+}
+
+/// Whether a node's refusal of a read of rows says that it cannot serve the table.
+#[must_use]
+pub const fn is_not_served(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unsupported | Code::DiskFull | Code::LimitExceeded | Code::Internal | Code::Corrupt
+    )
 }
 
 /// Converts a refusal, a missing response or a response of the wrong type into an error.

@@ -170,6 +170,8 @@ pub(in crate::session) struct Request {
     pub(super) rotation: usize,
     /// Replies of log servers that could not read some idempotency ids.
     pub(super) damage_count: u32,
+    /// The nodes that cannot serve a read of rows, and why. They are not asked again.
+    pub(super) refusals: Vec<(NodeId, Refusal)>,
     /// How many times a target did not respond in time.
     pub(super) timeouts: u32,
     /// Whether a large response has been announced. Then it arrives, a refusal arrives, or the connection
@@ -179,6 +181,14 @@ pub(in crate::session) struct Request {
 }
 
 impl Request {
+    /// The next of `servers` that has not refused. A retransmission keeps its target, so that a refusal is
+    /// known to come from it.
+    pub(super) fn pick_server(&self, servers: &[Endpoint]) -> Option<Endpoint> {
+        let (before, after) = servers.split_at(self.rotation % servers.len().max(1));
+        let mut servers = self.target.iter().chain(after).chain(before).copied();
+        servers.find(|server| self.refusals.iter().all(|(node, _)| *node != server.node))
+    }
+
     /// The timeout for one target, including the time that it may hold the request.
     pub(super) fn patience(&self, cx: &Cx<'_>) -> Duration {
         let timeouts = if self.is_announced { PATIENCE_DOUBLINGS_MAX } else { self.timeouts };

@@ -111,6 +111,8 @@ pub(super) struct Fake {
     pub(super) lagging: u32,
     /// Log servers that cannot read their index.
     pub(super) damaged: Vec<NodeId>,
+    /// How each of these nodes refuses reads of rows.
+    pub(super) row_refusals: BTreeMap<NodeId, Code>,
     /// The outcome of every commit.
     pub(super) refusal: Option<Refusal>,
     /// The number of each pull, and what it wants.
@@ -169,6 +171,7 @@ impl Fake {
             waiting: Vec::new(),
             lagging: 0,
             damaged: Vec::new(),
+            row_refusals: BTreeMap::new(),
             refusal: None,
             pulls: Vec::new(),
             done: Vec::new(),
@@ -488,6 +491,10 @@ impl Fake {
                 }
             }
             Message::ReadRows(read) => {
+                if let Some(code) = self.row_refusals.get(&to.node) {
+                    let refusal = Refusal::new(*code, "no rows");
+                    return self.reply(to, from, Refused { request: read.request, refusal });
+                }
                 let key = read.query.begin.clone();
                 let position = Position { version: read.version, index: 0 };
                 let mut rows = Rows::default();

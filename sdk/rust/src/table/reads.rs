@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use client::internal::is_not_served;
 use client::{Error, View};
 use common::message::{ReadRows, RowQuery, Rows};
-use common::table::{BOUND_BYTES_MAX, TABLE_SERVERS};
+use common::table::BOUND_BYTES_MAX;
 
 use crate::{Code, Database, Table, Version, lock};
 
@@ -140,7 +141,6 @@ impl Table {
             .for_each(|bound| bound.truncate(BOUND_BYTES_MAX));
         let (read, source) =
             (ReadRows::new(self.stream.id, version, query), lock(&db.0.row_source).clone());
-        let mut servers_left = TABLE_SERVERS;
         loop {
             let result = match &source {
                 Some(source) => source(read.clone()).await,
@@ -148,8 +148,6 @@ impl Table {
             };
             match result {
                 Err(error) if error.is_retryable() && error.code() == Code::TimedOut => {}
-                // After an error, the session asks the next node.
-                Err(error) if servers_left > 1 && is_not_served(error.code()) => servers_left -= 1,
                 result => {
                     return result
                         .inspect(|rows| self.replica.set_priority_stream(rows.priority_stream));
@@ -157,11 +155,4 @@ impl Table {
             }
         }
     }
-}
-
-const fn is_not_served(code: Code) -> bool {
-    matches!(
-        code,
-        Code::Unsupported | Code::DiskFull | Code::LimitExceeded | Code::Internal | Code::Corrupt
-    )
 }
