@@ -15,7 +15,8 @@
 use std::collections::BTreeMap;
 
 use common::message::{
-    EpochPlan, Lock, LockSource, Locked, LogState, Message, Recruit, Recruited, Refused, Serve,
+    CaughtUp, EpochPlan, Lock, LockSource, Locked, LogState, Message, Recruit, Recruited, Refused,
+    Serve,
 };
 use common::{
     Code, Cx, Endpoint, Epoch, InjectedBug, Mark, Note, Ordered, Refusal, RequestId, Role,
@@ -225,7 +226,7 @@ impl LogServer {
             return refuse_role(cx, from, epoch, Code::NotHere, detail);
         }
         if self.copying.is_returning_to(from, epoch) {
-            return;
+            return cx.send(from, epoch, CaughtUp { through: self.log.durable(), is_near: false });
         }
         let is_returning = plan.returning.contains(&cx.me.node);
         let is_following = self.copying.follower().is_some_and(Follower::is_live);

@@ -81,6 +81,9 @@ impl Leader {
         from: Endpoint,
         caught_up: CaughtUp,
     ) {
+        if self.is_returning(from) {
+            return self.extend_needed_return(cx, from.node, caught_up.through);
+        }
         let is_serving = matches!(self.phase, Phase::Serving);
         if is_serving && caught_up.is_near && self.cluster.is_being_added(from.node) {
             return self.rebalance.set_near(from.peer(), true);

@@ -17,7 +17,7 @@ use common::connectivity::LinkState;
 use common::internal::Feature;
 use common::membership::Membership;
 use common::message::EpochPlan;
-use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer};
+use common::{Cx, FENCE_JUMP_VERSIONS, Mark, NodeId, Peer, Role, Version};
 
 use super::cluster::Cluster;
 use super::health::Health;
@@ -56,6 +56,16 @@ impl Leader {
         if self.replicas.wait_under(plan) {
             cx.mark(Mark::CatchUpInRecovery);
             self.ask_to_catch_up(cx);
+        }
+    }
+
+    /// Keeps waiting for a return that advances, if no epoch could serve without it. Another attempt would
+    /// drop its copies.
+    pub(super) fn extend_needed_return(&mut self, cx: &Cx<'_>, node: NodeId, through: Version) {
+        let (Phase::Recruiting { roles }, Some(plan)) = (&self.phase, &self.plan) else { return };
+        let silent = roles.silent().filter(|role| role.role == Role::LogServer);
+        if !plan.keeps_minimum(silent.map(|role| role.node)) {
+            self.timeouts.note_copied(cx.now, node, through);
         }
     }
 

@@ -1,9 +1,9 @@
 //! Decides how long a phase waits, and when it resends its requests.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use common::{Backoff, Cx, NodeId, Time};
+use common::{Backoff, Cx, NodeId, Time, Version};
 
 use super::health::Health;
 
@@ -15,6 +15,10 @@ const FAR_FINDINGS: u32 = 4;
 pub(super) struct Timeouts {
     /// When the phase began.
     since: Time,
+    /// When its timeout began.
+    waiting_since: Time,
+    /// How far the log servers that it needs have copied.
+    copied: BTreeMap<NodeId, Version>,
     /// When the present recovery began, or last waited for a log server that copies.
     progress_at: Time,
     /// The backoff for resending the phase's requests. It starts short, as a peer may only be opening its
@@ -46,7 +50,19 @@ impl Timeouts {
 
     pub(super) fn begin_phase(&mut self, now: Time) {
         self.since = now;
+        self.waiting_since = now;
+        self.copied.clear();
         self.reset_pacing();
+    }
+
+    /// Restarts the phase's timeout if the log server has advanced.
+    pub(super) fn note_copied(&mut self, now: Time, node: NodeId, through: Version) {
+        let copied = self.copied.entry(node).or_default();
+        if through > *copied {
+            *copied = through;
+            self.waiting_since = now;
+            self.note_progress(now);
+        }
     }
 
     /// Starts the next measurement of the latency.
@@ -91,6 +107,10 @@ impl Timeouts {
 
     pub(super) const fn since(&self) -> Time {
         self.since
+    }
+
+    pub(super) const fn waiting_since(&self) -> Time {
+        self.waiting_since
     }
 
     pub(super) const fn progress_at(&self) -> Time {

@@ -62,7 +62,8 @@ impl Leader {
         }
         let patience = doubled(LATE_FINDINGS * cx.knobs.finding_ms, self.timeouts.late_count())
             .max(self.health.scaled(LATE_FINDINGS * cx.knobs.finding_ms));
-        if cx.now.since(self.timeouts.since()) < patience || self.catch_up_plan().is_some() {
+        if cx.now.since(self.timeouts.waiting_since()) < patience || self.catch_up_plan().is_some()
+        {
             return;
         }
         match self.phase {

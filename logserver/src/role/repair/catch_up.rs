@@ -27,7 +27,7 @@
 //! A recovery that lacks `min_replicas` requests catch-up too, and names the last published epoch in its
 //! plan. The copied frames are written under that epoch, because `cluster recover` takes committed frames as
 //! proof that their epoch was published. A log that has already begun a later epoch copies nothing until it
-//! is recruited.
+//! is recruited. That return can take long, so it answers each repeated `Recruit` with its progress.
 //!
 //! # Invariants
 //! - Copied frames are written in version order, under the epoch of the catch-up. They form the log's own

@@ -570,6 +570,8 @@ fn copies_made_during_a_recovery_do_not_prove_that_its_epoch_was_published() {
     rig.send(whole(), 6, copied(&copy, 70, &[(70, 3)]));
     rig.settle();
     assert_eq!(rig.server.status().last, Version(70));
+    rig.send(leader(), 6, Recruit { role: Role::LogServer, plan: plan(&rig, 6, 90, true) });
+    assert_eq!(caught_up(&mut rig), [CaughtUp { through: Version(70), is_near: false }]);
     asked(&mut rig);
     catch_up_in_recovery(&mut rig, 7, &[whole()]);
     let check = asked(&mut rig).pop().expect("the suffix is checked");

@@ -238,6 +238,31 @@ fn a_long_return_does_not_count_as_a_stuck_recovery() {
 }
 
 #[test]
+fn a_return_that_min_replicas_needs_is_awaited_for_as_long_as_it_advances() {
+    let pause = Duration::from_millis(6 * Knobs::small().finding_ms);
+    for (min_replicas, last_round) in [(1, 2), (2, 202)] {
+        let mut world = after_a_generation_of_both(2);
+        pass_finding(&mut world);
+        world.run_until_serving();
+        let near = CaughtUp { through: Version(OLD_END), is_near: true };
+        world.run(Some(from_rival(Role::LogServer, 2, near)));
+        let view = sign_of_life(&mut world);
+        world.run(Some(from_rival(Role::Node, 3, view.clone())));
+        let seats = &mut world.leader.plan.as_mut().unwrap().seats;
+        seats.reconfigure(|configuration| configuration.min_replicas = Some(min_replicas));
+        let ended = (1..300).find(|round| {
+            world.now = world.now.plus(pause);
+            let progress = CaughtUp { through: Version(200.min(*round)), is_near: false };
+            world.run(Some(from_rival(Role::LogServer, 3, progress)));
+            world.run(Some(from_rival(Role::Node, 2, view.clone())));
+            world.run(Some(Event::Timer(RETRY)));
+            world.leader.epoch != Epoch(3)
+        });
+        assert_eq!((ended, world.leader.status().cause), (Some(last_round), "phase_late"));
+    }
+}
+
+#[test]
 fn a_return_that_is_refused_costs_one_attempt_and_then_waits() {
     let mut world = after_a_generation_of_both(2);
     pass_finding(&mut world);
