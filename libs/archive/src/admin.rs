@@ -57,14 +57,18 @@ pub async fn fork_archive(old: &Reader, new: &Reader, runtime: &Rc<dyn Runtime>)
     Ok(hold)
 }
 
-/// Makes the cluster that has this data directory the only owner.
+/// Makes the cluster that has this data directory the only owner, unless a `cluster fork` lies between it
+/// and the previous one.
 pub async fn transfer_archive(
     reader: &Reader,
     runtime: &Rc<dyn Runtime>,
     directory: u64,
 ) -> Result<()> {
-    let owner = Home { directory, address: 0 };
-    amend(reader, runtime, |manifest| manifest.owners = vec![owner]).await.map(drop)
+    let transfer = |manifest: &mut Manifest| {
+        let fork = manifest.owner_fork().unwrap_or(0);
+        manifest.owners = vec![Home { directory, address: 0, fork }];
+    };
+    amend(reader, runtime, transfer).await.map(drop)
 }
 
 /// Reads every object through the newest manifest's version, reports each span, and returns that version.

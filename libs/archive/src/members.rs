@@ -20,7 +20,9 @@ pub struct Home {
     /// Identifies the data directory in its file system.
     pub directory: u64,
     /// A hash of the node's address in its cluster. Zero in an owner matches any.
-    pub address: u64,
+    pub address: u32,
+    /// A hash of the id of a cluster that `cluster fork` has made, and zero in any other.
+    pub fork: u32,
 }
 
 /// One live node.
@@ -53,12 +55,20 @@ impl Members {
         self.homes().any(is_owner)
     }
 
-    /// An archive without an owner goes to the first cluster whose history it has.
+    /// An archive without an owner goes to the first cluster whose history it has. None passes between a
+    /// fork and its original: each would purge what the other has evicted.
     pub(crate) fn check_owner(&self, manifest: &Manifest, location: &str) -> Result<()> {
         match self.homes().next() {
-            Some(home) if !manifest.owners.is_empty() && !self.own(manifest) => {
+            _ if self.own(manifest) => Ok(()),
+            Some(home) if manifest.owner_fork().is_some_and(|fork| fork != home.fork) => {
                 Err(ErrorKind::Owner.with(format!(
-                    "{location} belongs to another copy of this cluster. Give a copy or a fork its own \
+                    "{location} belongs to another cluster, and cannot be transferred across a \
+                    `cluster fork`. Give this one its own archive: `millrace archive fork {location} NEW`"
+                )))
+            }
+            Some(home) if !manifest.owners.is_empty() => {
+                Err(ErrorKind::Owner.with(format!(
+                    "{location} belongs to another copy of this cluster. Give a copy its own \
                     archive: `millrace archive fork {location} NEW`. Only if this cluster has replaced \
                     the other, run `millrace archive transfer {location} --to {:016x}`",
                     home.directory
@@ -108,9 +118,14 @@ impl Codec for Home {
     fn put(&self, out: &mut Vec<u8>) {
         self.directory.put(out);
         self.address.put(out);
+        self.fork.put(out);
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
-        Some(Self { directory: u64::take(input)?, address: u64::take(input)? })
+        Some(Self {
+            directory: u64::take(input)?,
+            address: u32::take(input)?,
+            fork: u32::take(input)?,
+        })
     }
 }

@@ -356,7 +356,7 @@ fn an_eviction_reads_all_its_blocks_from_the_bucket_and_not_from_the_cache() {
 #[test]
 fn only_an_owner_evicts_and_only_what_every_node_sees() {
     let (_, reader, _) = archive();
-    let home = Home { directory: 7, address: 1 };
+    let home = Home { directory: 7, address: 1, fork: 0 };
     let mut owned = Snapshot::clone(&reader.snapshot());
     owned.manifest.number += 1;
     owned.manifest.owners = vec![home];
@@ -368,10 +368,12 @@ fn only_an_owner_evicts_and_only_what_every_node_sees() {
     };
     reader.install(Rc::new(owned));
     let other = Member { home: Some(Home { address: 2, ..home }), ..owner.clone() };
+    let forked = Member { home: Some(Home { fork: 9, ..home }), ..owner.clone() };
     let unmounted = Member { archive: None, ..other.clone() };
     for (members, limit) in [
         (vec![&owner], Version(1140)),
         (vec![&other], Version::ZERO),
+        (vec![&forked], Version::ZERO),
         (vec![&other, &owner], Version(90)),
         (vec![&owner, &other, &unmounted], Version::ZERO),
     ] {

@@ -161,6 +161,7 @@ impl Identity {
         let stored = self.record().into_iter().flat_map(|record| record.settings.by_name());
         status::Identity {
             cluster_id: self.id().map(|id| id.to_string()),
+            is_fork: self.record().is_some_and(|record| record.forked_from.is_some()),
             feature_level: self.feature_level().map(|level| level.0.into()),
             feature_level_max: self.level.0.into(),
             feature_level_waits_for: Vec::new(),

@@ -80,7 +80,8 @@ objects! {
     }
 
     struct Identity {
-        cluster_id: Option<String>,
+        cluster_id: Option<String> [summary],
+        is_fork: bool [summary],
         feature_level: Option<u64> [summary],
         feature_level_max: u64 [summary],
         feature_level_waits_for: Vec<String> [summary],

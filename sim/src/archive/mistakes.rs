@@ -12,7 +12,7 @@ use client::session::Answer;
 use common::{NodeId, Prng, Version};
 
 use super::bucket::LOCATION;
-use super::{Archive, CHECKER, CLONE};
+use super::{Archive, CHECKER, CLONE, HOME};
 use crate::random::log_uniform;
 use crate::tasks::{Executor, Tasks};
 
@@ -71,8 +71,13 @@ impl Archive {
         };
         let executor = tasks.executor.clone();
         let reader = self.reader(CLONE, LOCATION, 0);
-        let home = Some(Home { directory: CLONE.0, address: 0 });
-        Location(&reader).set_members(vec![Member { home, ..Member::default() }]);
+        // One node is on another disk, and one is a fork on a snapshot of the owner's.
+        let homes = [
+            Some(Home { directory: CLONE.0, ..Home::default() }),
+            HOME.map(|home| Home { fork: 1, ..home }),
+        ];
+        Location(&reader)
+            .set_members(homes.map(|home| Member { home, ..Member::default() }).into());
         let mut archiver = Archiver::new(session, reader, executor.clone(), self.settings.clone());
         tasks.executor.spawn(Box::pin(async move {
             while !self.is_due.get() {

@@ -40,7 +40,7 @@ pub(crate) const ARCHIVERS: [NodeId; 2] = [NodeId(FIRST_CLIENT + 91), NodeId(FIR
 pub(crate) const CHECKER: NodeId = NodeId(FIRST_CLIENT + 93);
 pub(crate) const CLONE: NodeId = NodeId(FIRST_CLIENT + 94);
 /// That of all processes of the original cluster.
-const HOME: Option<Home> = Some(Home { directory: 1, address: 0 });
+const HOME: Option<Home> = Some(Home { directory: 1, address: 0, fork: 0 });
 
 /// What the run and its processes share.
 pub(crate) struct Archive {

@@ -141,6 +141,36 @@ fn a_copy_with_the_register_of_the_original_is_refused_by_every_command() {
 }
 
 #[test]
+fn a_fork_never_owns_the_archive_of_its_original_and_can_transfer_its_own() {
+    let mut production = Rig::new(Roles::all(3), None).with_record("shared");
+    let locations = ["old", "new"].map(|name| production.root.path().join(name));
+    let [old, new] = locations.each_ref().map(|path| text(path));
+    production.kill_all();
+    production.start_with_archive(old);
+    production.append_and_archive();
+    production.kill_all();
+    let mut staging = production.copied(None);
+    let _ = staging.offline("fork", &staging.directories()).with_code(0);
+    staging.start_with_archive(old);
+    staging.transfer(old);
+    // An error after the restart is newer than the transfer.
+    staging.kill_all();
+    staging.start_with_archive(old);
+    staging.wait_for_problem("cannot be transferred");
+    staging.kill_all();
+
+    let _ = millrace(&["archive", "fork", old, new]).with_code(0);
+    staging.start_with_archive(new);
+    staging.append_and_archive();
+    staging.transfer(new);
+    staging.append_and_archive();
+    staging.kill_all();
+    production.start_with_archive(old);
+    production.transfer(old);
+    production.append_and_archive();
+}
+
+#[test]
 fn a_forked_copy_is_a_new_cluster_also_if_its_directories_are_on_several_hosts() {
     let mut production = Rig::new(Roles::all(3), None).with_record("shared");
     let original = production.id(1);
@@ -321,6 +351,25 @@ impl Rig {
     fn start(&mut self, nodes: &[u64]) {
         nodes.iter().for_each(|node| self.nodes.start(*node));
         nodes.iter().for_each(|node| drop(self.ready(*node)));
+    }
+
+    fn start_with_archive(&mut self, location: &str) {
+        let options = ["--archive", location, "--archive-interval=200ms"];
+        ALL.into_iter().for_each(|node| self.nodes.start_with_more(node, &options));
+        ALL.into_iter().for_each(|node| drop(self.ready(node)));
+    }
+
+    fn append_and_archive(&self) {
+        let version = Some(self.append("archived"));
+        self.nodes.wait_for(1, "it is archived", |status| {
+            status["archive"]["version"].as_u64() >= version
+        });
+    }
+
+    fn transfer(&self, location: &str) {
+        let id = self.ready(1)["archive"]["directory_id"].take();
+        let _ =
+            millrace(&["archive", "transfer", location, "--to", id.as_str().unwrap()]).with_code(0);
     }
 
     fn kill_all(&mut self) {

@@ -202,6 +202,13 @@ impl Manifest {
             .with(format!("{location} was moved; restart every node with --archive {new}")))
     }
 
+    /// The [`Home::fork`] of the cluster that has written it, if any has.
+    pub(crate) fn owner_fork(&self) -> Option<u32> {
+        // That format has no owners, and is older than any fork.
+        let is_format_1 = self.number > 0 && !self.has_index;
+        self.owners.iter().map(|owner| owner.fork).max().or(is_format_1.then_some(0))
+    }
+
     pub(crate) fn name(number: u64) -> String {
         format!("{MANIFESTS}/{:07}/{number:010}", number / MANIFESTS_PER_FOLDER)
     }

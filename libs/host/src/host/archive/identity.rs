@@ -33,7 +33,8 @@ pub fn has_archive(directory: &Path) -> bool {
     directory.join(FILE).exists()
 }
 
-/// A rename or a remount keeps a directory's creation time, and a copy of its files does not.
+/// A rename or a remount keeps a directory's creation time, and a copy of its files does not. Whether the
+/// cluster is a fork is known only later.
 pub(super) fn home(directory: &Path, cluster_address: Option<&str>) -> Result<Home> {
     let metadata = directory.metadata().with_context(|| directory.display().to_string())?;
     let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -41,7 +42,8 @@ pub(super) fn home(directory: &Path, cluster_address: Option<&str>) -> Result<Ho
         directory: created
             .filter(|time| !time.is_zero())
             .map_or(metadata.ino(), |time| time.as_nanos() as u64),
-        address: cluster_address.map_or(0, |address| crc32c::crc32c(address.as_bytes()).into()),
+        address: cluster_address.map_or(0, |address| crc32c::crc32c(address.as_bytes())),
+        fork: 0,
     })
 }
 

@@ -3,7 +3,7 @@
 use archive::internal::{Home, Member};
 use common::archive::ArchiveId;
 use common::{NodeId, Version};
-use status::{Archive, Status};
+use status::Status;
 
 use crate::health::Overview;
 
@@ -31,7 +31,7 @@ impl Default for Nodes {
 
 impl Nodes {
     pub(super) fn of(cluster: &Overview) -> Self {
-        let mut members = Vec::from_iter(cluster.live().map(|node| member(&node.archive)));
+        let mut members = Vec::from_iter(cluster.live().map(member));
         let has_archive = members.iter().any(|member| member.archive.is_some());
         // Before a node's first eviction, a second node must have shown that the location is shared.
         let is_unconfirmed = matches!(&members[..], [own] if own.evicted == Version::ZERO)
@@ -73,11 +73,17 @@ impl Nodes {
     }
 }
 
-fn member(archive: &Archive) -> Member {
+fn member(Status { archive, identity, .. }: &Status) -> Member {
+    let forked = identity.as_ref().filter(|identity| identity.is_fork);
+    let id = forked.and_then(|identity| identity.cluster_id.as_ref());
+    let fork = id.map_or(0, |id| crc32c::crc32c(id.as_bytes()).max(1));
     let number = |text: &Option<String>| u64::from_str_radix(text.as_ref()?, 16).ok();
     Member {
-        home: number(&archive.directory_id)
-            .map(|directory| Home { directory, address: archive.address_hash }),
+        home: number(&archive.directory_id).map(|directory| Home {
+            directory,
+            address: archive.address_hash as u32,
+            fork,
+        }),
         archive: number(&archive.id).map(ArchiveId::new),
         archived: Version(archive.version),
         evicted: Version(archive.evicted_version),

@@ -118,7 +118,7 @@ impl State {
             enabled: true,
             id: self.id.map(|id| format!("{:016x}", id.0)),
             directory_id: Some(format!("{:016x}", home.directory)),
-            address_hash: home.address,
+            address_hash: home.address.into(),
             can_archive: self.can_archive(),
             is_archiver: self.is_archiver,
             version: status.version.0,
