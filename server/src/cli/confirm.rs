@@ -67,7 +67,13 @@ fn is_interactive() -> bool {
 fn is_typed(job: &str) -> bool {
     let words = job.split(['\0', ' ']).filter(|word| !word.is_empty());
     let mut operands = words.clone().skip(1).filter(|word| !word.starts_with('-')).peekable();
-    if operands.peek().is_none() {
+    // Editors start their shells with these options, which only an interactive shell reads.
+    let has_startup_file = words
+        .clone()
+        .skip(1)
+        .take_while(|word| word.starts_with('-'))
+        .any(|option| ["--init-file", "--rcfile"].contains(&option));
+    if has_startup_file || operands.peek().is_none() {
         return words.take(1).all(|program| program.ends_with("sh"));
     }
     operands.any(|word| Verb::has_subcommand(word) && env::args_os().any(|own| own == word))

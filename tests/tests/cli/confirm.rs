@@ -138,15 +138,20 @@ fn a_script_at_a_terminal_is_not_asked_but_a_wrapper_and_a_subshell_are() {
     let (stage, _) = with_orders(&[]);
     let files = r#"echo 'millrace stream delete orders && echo gone' >stream.sh
         echo 'millrace "$@" -o json && echo gone' >wrapper.sh"#;
-    let typed = |line: &str| {
-        let shell = "HISTFILE= script -qec 'bash --norc --noediting' /dev/null";
+    let typed = |startup: &str, line: &str| {
+        let shell = format!("HISTFILE= script -qec 'bash {startup} --noediting' /dev/null");
         stage.bash(&format!("{files}; printf '%s\\n' '{line}; exit' n | {shell}"))
     };
-    for line in ["bash wrapper.sh stream delete orders", "(millrace stream delete orders && pwd)"] {
-        let shown = typed(line).with_code(1).stdout;
+    let subshell = "(millrace stream delete orders && pwd)";
+    for (startup, line) in [
+        ("--norc", "bash wrapper.sh stream delete orders"),
+        ("--norc", subshell),
+        ("--init-file /dev/null", subshell),
+    ] {
+        let shown = typed(startup, line).with_code(1).stdout;
         assert!(shown.contains(PROMPT), "{line}: {shown}");
     }
-    let shown = typed("bash stream.sh orders").with_code(0).stdout;
+    let shown = typed("--norc", "bash stream.sh orders").with_code(0).stdout;
     assert!(shown.contains("deletes_records") && shown.contains("gone"), "{shown}");
 }
 
