@@ -49,7 +49,12 @@ impl CheckedIds {
             return Ok(*id);
         }
         let stream = find_stream(client, given).await?;
-        if StreamArgument::parse(given).id == Some(stream) {
+        let argument = StreamArgument::parse(given);
+        // A stream that is named like its own id can be created again, with another id.
+        if let Some(name) = argument.name
+            && argument.id == Some(stream)
+            && client.find_stream(name).await?.is_none()
+        {
             self.0.insert(given.to_owned(), stream);
         }
         Ok(stream)
