@@ -11,7 +11,7 @@ use common::internal::{ClusterId, ClusterRecord};
 use common::register::RegisterState;
 use common::{NodeId, Prng};
 use millrace_host::definition::Definition;
-use millrace_host::host::internal::{has_archive, remove_member, transfer_directory};
+use millrace_host::host::internal::{remove_member, transfer_directory};
 use millrace_host::host::seed;
 use millrace_host::register::RegisterOptions;
 
@@ -55,9 +55,8 @@ pub fn fork(
         }
         let Some(state) = state.filter(|_| !options.dry_run) else { return Ok(()) };
         report.cluster_id = state.record().map(|record| record.id.to_string());
-        let mut locals = inputs.locals.values();
-        report.needs_own_archive = locals.clone().any(|local| has_archive(&local.directory));
-        locals.try_for_each(|local| {
+        report.needs_own_archive = inputs.has_archive();
+        inputs.locals.values().try_for_each(|local| {
             remove_member(&local.directory)?;
             transfer_directory(&local.directory, &definition.cluster, &state)
         })

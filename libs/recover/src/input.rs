@@ -16,7 +16,7 @@ use common::{Epoch, NodeId, Version};
 use logserver::open_read_only;
 use logserver::salvage::{Salvage, Survey};
 use millrace_host::definition::Definition;
-use millrace_host::host::internal::read_register_copy;
+use millrace_host::host::internal::{has_archive, read_register_copy};
 use millrace_host::host::{id_in_log, identity_of};
 use millrace_host::member::Member;
 use serde::{Deserialize, Serialize};
@@ -171,6 +171,10 @@ impl Inputs {
         self.logs.push(Summary::of(&local, cluster)?);
         self.locals.insert(node, local);
         Ok(())
+    }
+
+    pub(crate) fn has_archive(&self) -> bool {
+        self.locals.values().any(|local| has_archive(&local.directory))
     }
 }
 

@@ -30,7 +30,6 @@ use common::{NodeId, Version};
 use logserver::salvage::Salvage;
 use logserver::salvage::internal::check_evictions;
 use millrace_host::definition::Definition;
-use millrace_host::host::internal::has_archive;
 use millrace_host::register::{RegisterOptions, RegisterUrl};
 
 pub use self::adopt::adopt;
@@ -242,8 +241,7 @@ fn salvage(
         true => Salvage::plan_rollback(&surveys, verdict.end, now)?,
         false => Salvage::plan(&surveys)?,
     };
-    let has_archive = inputs.locals.values().any(|local| has_archive(&local.directory));
-    check_evictions(&plan, has_archive, |stream| {
+    check_evictions(&plan, inputs.has_archive(), |stream| {
         layout.holders(stream).iter().map(|node| &inputs.locals[node].survey).collect()
     })?;
     if !options.reuse_kafka_offsets {

@@ -193,15 +193,13 @@ async fn ask(
     let client = Client::connect(nodes, options)
         .await
         .map_err(|error| client::Error::new(Code::TimedOut, error.to_string()))?;
-    if let Some(expected) = cluster {
-        let found = client.cluster().await?.cluster;
-        if found != expected {
-            let what = format!("--cluster describes {expected:?}, but --join reaches {found:?}");
-            return Err(client::Error::new(Code::WrongCluster, what));
-        }
+    let view = client.cluster().await?;
+    if let Some(expected) = cluster.filter(|expected| *expected != view.cluster) {
+        let what =
+            format!("--cluster describes {expected:?}, but --join reaches {:?}", view.cluster);
+        return Err(client::Error::new(Code::WrongCluster, what));
     }
     if let Some((node, id)) = known_as {
-        let view = client.cluster().await?;
         check_cluster_id(id, &view)?;
         check_not_forgotten(node, &view)?;
     }

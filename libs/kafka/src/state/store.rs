@@ -89,7 +89,7 @@ impl Store {
     /// For a store that nothing else uses yet, and whose caller does not retry.
     pub(crate) async fn load_first(&self) -> Result<()> {
         let load = self.follow(self.session.read_version().await?);
-        Ok(self.runtime.timeout(LOAD_TIMEOUT, load).await.ok_or_else(Failure::unavailable)??)
+        self.within(LOAD_TIMEOUT, load).await
     }
 
     /// Brings in every commit that was acknowledged before this call (I4).
@@ -116,8 +116,16 @@ impl Store {
         &self,
         read: impl Future<Output = Result<T, E>>,
     ) -> Result<T> {
+        self.within(READ_TIMEOUT, read).await
+    }
+
+    async fn within<T, E: Into<Failure>>(
+        &self,
+        timeout: Duration,
+        read: impl Future<Output = Result<T, E>>,
+    ) -> Result<T> {
         self.runtime
-            .timeout(READ_TIMEOUT, read)
+            .timeout(timeout, read)
             .await
             .ok_or_else(Failure::unavailable)?
             .map_err(Into::into)
