@@ -225,8 +225,8 @@ impl LogServer {
             let detail = format!("{epoch} is planned without {:?}", cx.me);
             return refuse_role(cx, from, epoch, Code::NotHere, detail);
         }
-        if self.copying.is_returning_to(from, epoch) {
-            return cx.send(from, epoch, CaughtUp { through: self.log.durable(), is_near: false });
+        if let Some(through) = self.copying.returning_to(from, epoch) {
+            return cx.send(from, epoch, CaughtUp { through, is_near: false });
         }
         let is_returning = plan.returning.contains(&cx.me.node);
         let is_following = self.copying.follower().is_some_and(Follower::is_live);

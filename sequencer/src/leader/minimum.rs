@@ -64,7 +64,15 @@ impl Leader {
     pub(super) fn extend_needed_return(&mut self, cx: &Cx<'_>, node: NodeId, through: Version) {
         let (Phase::Recruiting { roles }, Some(plan)) = (&self.phase, &self.plan) else { return };
         let silent = roles.silent().filter(|role| role.role == Role::LogServer);
-        if !plan.keeps_minimum(silent.map(|role| role.node)) {
+        // Another attempt would lock a log server of the last generation that is back since Finding.
+        let old = self.cluster.old_log_servers();
+        let is_back = |node: &NodeId| {
+            old.contains(node)
+                && !self.liveness.is_live(*node)
+                && self.health.connectivity().link(*node) == LinkState::Up
+        };
+        let absent = plan.absent.iter().copied().filter(|node| !is_back(node));
+        if !plan.seats.keeps_minimum(plan.replication, absent.chain(silent.map(|role| role.node))) {
             self.timeouts.note_copied(cx.now, node, through);
         }
     }

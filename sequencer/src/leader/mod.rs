@@ -23,7 +23,7 @@
 //! | Locked, LockSource, LogDamaged | log server | Lock | the log servers of the last generation (I8) |
 //! | Recruited | node | Recruit | the nodes of the plan |
 //! | CommitReply | proxy | CommitRequest | the first proxy, through the normal path |
-//! | CaughtUp | log server | CatchUp | absent log servers, replacement nodes and log servers being added |
+//! | CaughtUp | log server | CatchUp, repeated Recruit | absent log servers, replacement nodes and log servers being added |
 //! | MoveReport | log server | MovePoll | all log servers, during or before a change of placement |
 //! | Join | a new node | Joined, Members | the new node once the register holds it; every node |
 //! | ChangeMember, Configure | operator | MemberChanged | the operator, once the register holds it |

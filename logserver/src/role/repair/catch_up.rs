@@ -397,17 +397,22 @@ impl Copying {
         follower.forget_trims();
     }
 
-    /// Whether a return to `epoch` is in progress. If so, `from` also gets the response when it ends.
-    pub(in crate::role) fn is_returning_to(&mut self, from: Endpoint, epoch: Epoch) -> bool {
-        let Some(follower) = self.follower_mut() else { return false };
-        let Aim::Return(plan, askers) = &mut follower.aim else { return false };
+    /// How far a return to `epoch` has copied, if one is in progress. Then `from` also gets the response
+    /// when it ends.
+    pub(in crate::role) fn returning_to(
+        &mut self,
+        from: Endpoint,
+        epoch: Epoch,
+    ) -> Option<Version> {
+        let follower = self.follower_mut()?;
+        let Aim::Return(plan, askers) = &mut follower.aim else { return None };
         if plan.epoch != epoch {
-            return false;
+            return None;
         }
         if !askers.contains(&from) {
             askers.push(from);
         }
-        true
+        Some(follower.at)
     }
 
     /// The last version through which this log agrees with the generations in the register.
