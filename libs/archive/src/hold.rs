@@ -146,6 +146,10 @@ fn name(archive: ArchiveId) -> String {
     format!("{HOLDS}/{:016x}", archive.0)
 }
 
-fn diverged_name(home: Home) -> String {
-    format!("{HOLDS}/diverged-{:016x}", home.directory)
+/// A fork on a disk snapshot has the directory of its original, and must not release its hold.
+fn diverged_name(Home { directory, fork, .. }: Home) -> String {
+    match fork {
+        0 => format!("{HOLDS}/diverged-{directory:016x}"),
+        _ => format!("{HOLDS}/diverged-{directory:016x}-{fork:08x}"),
+    }
 }

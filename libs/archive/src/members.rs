@@ -50,23 +50,25 @@ impl Members {
     /// Whether the manifest names one of them as an owner.
     pub(crate) fn own(&self, manifest: &Manifest) -> bool {
         let is_owner = |home: Home| {
-            [home, Home { address: 0, ..home }].iter().any(|home| manifest.owners.contains(home))
+            let mut owners = manifest.owners.iter();
+            owners.any(|owner| {
+                owner.directory == home.directory && [0, home.address].contains(&owner.address)
+            })
         };
-        self.homes().any(is_owner)
+        self.homes().any(is_owner) && !self.is_across_fork(manifest)
     }
 
     /// An archive without an owner goes to the first cluster whose history it has. None passes between a
     /// fork and its original: each would purge what the other has evicted.
     pub(crate) fn check_owner(&self, manifest: &Manifest, location: &str) -> Result<()> {
         match self.homes().next() {
-            _ if self.own(manifest) => Ok(()),
-            Some(home) if manifest.owner_fork().is_some_and(|fork| fork != home.fork) => {
+            Some(_) if self.is_across_fork(manifest) => {
                 Err(ErrorKind::Owner.with(format!(
                     "{location} belongs to another cluster, and cannot be transferred across a \
                     `cluster fork`. Give this one its own archive: `millrace archive fork {location} NEW`"
                 )))
             }
-            Some(home) if !manifest.owners.is_empty() => {
+            Some(home) if !manifest.owners.is_empty() && !self.own(manifest) => {
                 Err(ErrorKind::Owner.with(format!(
                     "{location} belongs to another copy of this cluster. Give a copy its own \
                     archive: `millrace archive fork {location} NEW`. Only if this cluster has replaced \
@@ -111,6 +113,12 @@ impl Members {
 
     pub(crate) fn homes(&self) -> impl Iterator<Item = Home> {
         self.0.iter().filter_map(|member| member.home)
+    }
+
+    fn is_across_fork(&self, manifest: &Manifest) -> bool {
+        // A node with an empty log reports zero until it has joined an epoch.
+        let own = self.homes().map(|home| home.fork).max();
+        manifest.owner_fork().is_some_and(|fork| Some(fork) != own)
     }
 }
 

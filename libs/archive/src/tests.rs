@@ -360,6 +360,7 @@ fn only_an_owner_evicts_and_only_what_every_node_sees() {
     let mut owned = Snapshot::clone(&reader.snapshot());
     owned.manifest.number += 1;
     owned.manifest.owners = vec![home];
+    owned.manifest.history.log_id = 1;
     let owner = Member {
         home: Some(home),
         archive: Some(owned.manifest.archive),
@@ -374,6 +375,7 @@ fn only_an_owner_evicts_and_only_what_every_node_sees() {
         (vec![&owner], Version(1140)),
         (vec![&other], Version::ZERO),
         (vec![&forked], Version::ZERO),
+        (vec![&owner, &forked], Version::ZERO),
         (vec![&other, &owner], Version(90)),
         (vec![&owner, &other, &unmounted], Version::ZERO),
     ] {

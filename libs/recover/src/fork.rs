@@ -77,6 +77,7 @@ pub(crate) fn check_listed(log_servers: &[NodeId], definition: &Definition) -> R
 pub(crate) fn make_new(register: &mut RegisterState, definition: &Definition) {
     let id = ClusterId::draw(&mut Prng::new(seed()));
     let listed = Vec::from_iter(definition.nodes.iter().map(|node| node.id));
+    register.stamp = fork_stamp(id);
     register.membership.joined = Default::default();
     register.membership.seats.keep_assignments_of(&listed);
     register.membership.seats.reconfigure(|configuration| {
@@ -90,8 +91,13 @@ fn is_unstarted_fork(register: &RegisterState, definition: &Definition, inputs: 
     let Some(record) = register.record() else { return false };
     let mut ids = inputs.logs.iter().filter_map(Summary::cluster_id);
     register.leader == NodeId::ZERO
-        && record.forked_from.is_some()
+        && register.stamp == fork_stamp(record.id)
         && shares_address(record, definition)
         && is_current(register, &inputs.logs)
         && ids.all(|id| id == record.id || Some(id) == record.forked_from)
+}
+
+/// Tells this command's own write from that of a leader or of `cluster recover`.
+const fn fork_stamp(id: ClusterId) -> u64 {
+    id.0 as u64
 }

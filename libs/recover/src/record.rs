@@ -78,10 +78,6 @@ pub(crate) fn completed(
     }
     register.membership.seats.reconfigure(|configuration| {
         configuration.min_replicas = configuration.min_replicas.or(file_minimum);
-        // Otherwise `cluster fork` would take the rebuilt register for its own unfinished work.
-        if let Some(record) = &mut configuration.record {
-            record.forked_from = None;
-        }
     });
     register
 }

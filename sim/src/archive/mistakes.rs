@@ -71,13 +71,12 @@ impl Archive {
         };
         let executor = tasks.executor.clone();
         let reader = self.reader(CLONE, LOCATION, 0);
-        // One node is on another disk, and one is a fork on a snapshot of the owner's.
-        let homes = [
-            Some(Home { directory: CLONE.0, ..Home::default() }),
-            HOME.map(|home| Home { fork: 1, ..home }),
-        ];
-        Location(&reader)
-            .set_members(homes.map(|home| Member { home, ..Member::default() }).into());
+        // It is on another disk, or a fork on a snapshot of the owner's.
+        let home = match executor.random() % 2 {
+            0 => Some(Home { directory: CLONE.0, ..Home::default() }),
+            _ => HOME.map(|home| Home { fork: 1, ..home }),
+        };
+        Location(&reader).set_members(vec![Member { home, ..Member::default() }]);
         let mut archiver = Archiver::new(session, reader, executor.clone(), self.settings.clone());
         tasks.executor.spawn(Box::pin(async move {
             while !self.is_due.get() {

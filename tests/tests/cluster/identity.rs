@@ -162,6 +162,10 @@ fn a_fork_never_owns_the_archive_of_its_original_and_can_transfer_its_own() {
     let _ = millrace(&["archive", "fork", old, new]).with_code(0);
     staging.start_with_archive(new);
     staging.append_and_archive();
+    staging.kill_all();
+    fs::remove_file(staging.register()).unwrap();
+    let _ = staging.offline("recover", &staging.directories()).with_code(0);
+    staging.start_with_archive(new);
     staging.transfer(new);
     staging.append_and_archive();
     staging.kill_all();

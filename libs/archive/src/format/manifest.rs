@@ -202,11 +202,10 @@ impl Manifest {
             .with(format!("{location} was moved; restart every node with --archive {new}")))
     }
 
-    /// The [`Home::fork`] of the cluster that has written it, if any has.
+    /// The [`Home::fork`] of the cluster whose history it has, once it has one.
     pub(crate) fn owner_fork(&self) -> Option<u32> {
-        // That format has no owners, and is older than any fork.
-        let is_format_1 = self.number > 0 && !self.has_index;
-        self.owners.iter().map(|owner| owner.fork).max().or(is_format_1.then_some(0))
+        let fork = self.owners.iter().map(|owner| owner.fork).max().unwrap_or(0);
+        (self.history.log_id != 0).then_some(fork)
     }
 
     pub(crate) fn name(number: u64) -> String {

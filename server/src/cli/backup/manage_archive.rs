@@ -78,7 +78,11 @@ pub(crate) fn run(verb: &ArchiveVerb, output: Output) -> Result<Exit> {
                 transfer_archive(&reader, &runtime, *to).await?;
                 let owner = format!("{to:016x}");
                 output.print(&json!({"archive": source.source, "owner": owner}), || {
-                    format!("{} belongs to the cluster with the directory {owner}", source.source)
+                    format!(
+                        "{} belongs to the cluster with the directory {owner}, \
+                        unless that is a fork of its last owner",
+                        source.source
+                    )
                 })
             }
         }
