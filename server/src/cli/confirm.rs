@@ -66,14 +66,14 @@ fn is_interactive() -> bool {
 /// Whether the job names this command, perhaps after a wrapper such as `sudo`, or is the user's shell.
 fn is_typed(job: &str) -> bool {
     let words = job.split(['\0', ' ']).filter(|word| !word.is_empty());
-    let mut operands = words.clone().skip(1).filter(|word| !word.starts_with('-')).peekable();
-    // Editors start their shells with these options, which only an interactive shell reads.
+    let mut operands = words.clone().skip(1).filter(|word| !word.starts_with('-'));
+    // Editors start their shells with a startup file, which is no script.
     let has_startup_file = words
         .clone()
         .skip(1)
         .take_while(|word| word.starts_with('-'))
         .any(|option| ["--init-file", "--rcfile"].contains(&option));
-    if has_startup_file || operands.peek().is_none() {
+    if operands.clone().count() <= usize::from(has_startup_file) {
         return words.take(1).all(|program| program.ends_with("sh"));
     }
     operands.any(|word| Verb::has_subcommand(word) && env::args_os().any(|own| own == word))
