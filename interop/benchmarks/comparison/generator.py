@@ -1,4 +1,4 @@
-"""Builds and runs the load generator in interop/load."""
+"""Builds and runs the load generator in bench/load."""
 
 import json
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-//! Writes `libs/api/src/generated` and `openapi.json` from the protobuf definition. It needs `protoc`; other
+//! Writes `gateways/api/src/generated` and `openapi.json` from the protobuf definition. It needs `protoc`; other
 //! builds do not.
 
 mod openapi;
@@ -49,7 +49,7 @@ fn generate() -> io::Result<[(PathBuf, Vec<u8>); 3]> {
     document.sort_all_objects();
     // It differs between releases of `protoc`.
     files.file[0].source_code_info = None;
-    let target = root.join("../../libs/api/src/generated");
+    let target = root.join("../../gateways/api/src/generated");
     Ok([
         (target.join("v1.rs"), code.into()),
         (target.join("v1.binpb"), files.encode_to_vec()),

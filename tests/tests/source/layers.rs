@@ -144,7 +144,7 @@ fn roles_meet_only_in_common() {
 
 #[test]
 fn the_verifier_includes_no_source_from_outside_its_crate() {
-    for file in std::fs::read_dir("../libs/audit/src").unwrap() {
+    for file in std::fs::read_dir("../services/audit/src").unwrap() {
         let path = file.unwrap().path();
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(!text.contains("#[path") && !text.contains("include!"), "{}", path.display());
@@ -165,7 +165,7 @@ fn machines_can_not_reach_a_clock_a_runtime_or_a_socket() {
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for root in ["../libs/host/src", "../libs/ingest/src"] {
+    for root in ["../node/host/src", "../sources/ingest/src"] {
         let mut imports = Imports::new();
         for entry in std::fs::read_dir(root).unwrap() {
             let path = entry.unwrap().path();
