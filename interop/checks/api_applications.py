@@ -1,4 +1,8 @@
-"""A job queue, an event store, a counter and locks stay correct behind nginx, over kills and restarts."""
+"""A job queue, an event store, a counter and locks stay correct behind nginx, over kills and restarts.
+
+These are the Go examples, and the restart is a rolling one. Each job completes once, no aggregate forks, the
+counter is exact, only a lock's holder writes, and no caller gets an error.
+"""
 
 import json
 import signal

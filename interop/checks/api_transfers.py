@@ -1,4 +1,7 @@
-"""Transfers from curl, Go, Java and Node are strictly serializable over SIGKILLs, with one outcome per id."""
+"""Transfers from curl, Go, Java and Node are strictly serializable over SIGKILLs, with one outcome per id.
+
+Porcupine checks the history. grpcurl must work without the proto file.
+"""
 
 import json
 from collections import Counter

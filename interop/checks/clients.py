@@ -1,4 +1,7 @@
-"""Six clients produce with each codec, consume in a group and resume; Kafka's tools; native round trips."""
+"""Six clients produce with each codec, consume in a group and resume; Kafka's tools; native round trips.
+
+The clients are kcat, confluent-kafka, kafka-python, KafkaJS, franz-go and the Java client.
+"""
 
 import json
 import re

@@ -1,4 +1,7 @@
-"""Distributed Kafka Connect copies a file over kills of its worker and nodes, and over compaction."""
+"""Distributed Kafka Connect copies a file over kills of its worker and nodes, and over compaction.
+
+The compacted topics are Connect's internal ones.
+"""
 
 import time
 from typing import Any

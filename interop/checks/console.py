@@ -1,4 +1,8 @@
-"""The console Kaskade and kafka-python's admin command show brokers, topics, sizes and lag."""
+"""The console Kaskade and kafka-python's admin command show brokers, topics, sizes and lag.
+
+Kaskade shows topics, leaders, replicas, record counts and lag. It has no list of brokers and no sizes in
+bytes, so kafka-python shows those, with topics and lag. Needs tmux.
+"""
 
 import json
 import random

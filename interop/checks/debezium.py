@@ -1,4 +1,9 @@
-"""Debezium on Connect writes each PostgreSQL change exactly once, over kills of its worker and nodes."""
+"""Debezium on Connect writes each PostgreSQL change exactly once, over kills of its worker and nodes.
+
+Each row's changes must be in order.
+
+interop/engines/job.py describes the kills. They begin after the snapshot.
+"""
 
 import json
 from collections import defaultdict

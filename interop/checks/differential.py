@@ -2,6 +2,10 @@
 
 Every field is compared, except those that the scenarios normalise. Of a result that both brokers
 refuse, only the error code counts.
+
+Seeded operations must give the same records, offsets and error codes as on Kafka 4.3. They cover both group
+and transaction protocols, compression and retention. With transactions, Kafka's log is compared without
+markers and aborted records, in commit order. --control compares Kafka with itself.
 """
 
 import argparse

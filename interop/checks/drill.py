@@ -1,6 +1,10 @@
 """Routine operations from the manual lose and repeat nothing, with every feature on and under load.
 
 MILLRACE_OLD_BINARY names a prebuilt binary of the release that the drill upgrades from.
+
+The cluster has TLS, a policy, the archive and a PostgreSQL register, with checked load on all protocols. The
+operations are an upgrade from 0.4.0, new hosts, an emptied volume, new certificates and CAs, a register
+failover and a clone. Memory and disk use must level off.
 """
 
 from interop.drill.deployment import Deployment

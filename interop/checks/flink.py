@@ -1,4 +1,11 @@
-"""Flink SQL sums a TPC-B capture exactly once, over kills of Flink and nodes."""
+"""Flink SQL sums a TPC-B capture exactly once, over kills of Flink and nodes.
+
+All balances and sums must be right, and each running balance written once, with both naming strategies.
+--capture CHANGES ROWS selects another capture.
+
+interop/engines/job.py describes the kills. One more kill of everything falls between a checkpoint and its
+commit.
+"""
 
 import argparse
 import json

@@ -1,6 +1,8 @@
 """Four source tables and two sinks agree in every commit, on three nodes and two TaskManagers.
 
 Each PostgreSQL transaction adds the same amount to all four tables. One has 200 MB.
+
+The job goes through kills and rescaling. --flink 1.20.3 selects that release.
 """
 
 import argparse

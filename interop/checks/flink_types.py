@@ -1,6 +1,8 @@
 """Flink reads each common type of PostgreSQL and MySQL exactly, or refuses the value with its column's name.
 
 The database judges: Flink's rows go into a copy of the table, which must then print like the original.
+
+The values must also arrive equal after ALTER TABLE.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""The Helm chart is valid, and its rendered pods survive routine operations in namespaces (needs root)."""
+"""The Helm chart is valid, and its rendered pods survive routine operations in namespaces (needs root).
+
+The pods run in network namespaces, through restarts, lost volumes and certificate renewals.
+"""
 
 import json
 import os

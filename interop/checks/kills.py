@@ -1,4 +1,7 @@
-"""An idempotent producer and a group of three keep every record, once and in order, over five SIGKILLs."""
+"""An idempotent producer and a group of three keep every record, once and in order, over five SIGKILLs.
+
+The producer writes 100,000 records, and each kill hits a node.
+"""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,7 @@
-"""A table of 20 million rows fits 512 MB, and equals a model after kills and damage to the node's copy."""
+"""A table of 20 million rows fits 512 MB, and equals a model after kills and damage to the node's copy.
+
+The node has a small log cache, and the damage is flipped bytes. Needs GNU time.
+"""
 
 import json
 import random

@@ -1,4 +1,7 @@
-"""A node with a budget of 1 GB stays below it at its limits of pulls and connections, and keeps serving."""
+"""A node with a budget of 1 GB stays below it at its limits of pulls and connections, and keeps serving.
+
+The load is 1,024 stalled pulls, up to 4,096 connections, and large native and Kafka requests.
+"""
 
 import json
 import resource

@@ -1,4 +1,7 @@
-"""MirrorMaker 2 moves records, topic configs and groups from Kafka, as docs/src/migrate.md describes."""
+"""MirrorMaker 2 moves records, topic configs and groups from Kafka, as docs/src/migrate.md describes.
+
+It uses that page's settings, and includes the cut-over.
+"""
 
 import re
 import signal

@@ -1,4 +1,7 @@
-"""Producers and consumers of librdkafka before 2.8 follow partitions to their new leaders when nodes die."""
+"""Producers and consumers of librdkafka before 2.8 follow partitions to their new leaders when nodes die.
+
+It runs librdkafka 2.3, 2.4 and 2.6.
+"""
 
 import re
 import sys

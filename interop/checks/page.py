@@ -1,4 +1,8 @@
-"""The page shows a cluster and its failures in Chromium, and users' bytes stay text."""
+"""The page shows a cluster and its failures in Chromium, and users' bytes stay text.
+
+Needs Chromium, which runs headless, and its chromedriver. `--screenshot docs/src/console.png` renews the
+manual's picture.
+"""
 
 import argparse
 import base64

@@ -1,4 +1,7 @@
-"""After a restore, consumers skip no new record, whether they kept running or resume at their own offset."""
+"""After a restore, consumers skip no new record, whether they kept running or resume at their own offset.
+
+The consumers use Java, librdkafka and aiokafka.
+"""
 
 import os
 import shutil

@@ -2,6 +2,8 @@
 
 A case is one test file, named by its number, or one subtest of a file that suites.toml splits. Each has its
 own process, because a failed assertion can abort the test runner.
+
+interop/rust/suites.toml explains each exclusion. Needs the headers of OpenSSL, zlib, zstd and RapidJSON.
 """
 
 import argparse

@@ -1,4 +1,7 @@
-"""rskafka's own integration tests, on three nodes."""
+"""rskafka's own integration tests, on three nodes.
+
+interop/rust/suites.toml explains each exclusion.
+"""
 
 import re
 import shutil

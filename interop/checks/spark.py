@@ -1,4 +1,8 @@
-"""Spark Structured Streaming resumes from its checkpoint with exact counts, over kills of it and nodes."""
+"""Spark Structured Streaming resumes from its checkpoint with exact counts, over kills of it and nodes.
+
+Counts and sums must be exact, although processed input is deleted before each restart. interop/engines/job.py
+describes the kills.
+"""
 
 import json
 

@@ -1,4 +1,8 @@
-"""Kafka Streams with exactly_once_v2 restores its state store, over kills of the application and nodes."""
+"""Kafka Streams with exactly_once_v2 restores its state store, over kills of the application and nodes.
+
+Each running total must be written once. A deleted RocksDB store is restored from its compacted changelog.
+interop/engines/job.py describes the kills.
+"""
 
 import re
 import shutil

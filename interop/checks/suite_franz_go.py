@@ -1,4 +1,7 @@
-"""franz-go's own broker tests, on three nodes of Apache Kafka and of Millrace."""
+"""franz-go's own broker tests, on three nodes of Apache Kafka and of Millrace.
+
+interop/suites/suites.toml explains each test that passes only on Kafka. --tests REGEX selects tests.
+"""
 
 import argparse
 

@@ -1,4 +1,8 @@
-"""kafka-go's own broker tests, on one node of Apache Kafka and of Millrace."""
+"""kafka-go's own broker tests, on one node of Apache Kafka and of Millrace.
+
+interop/suites/suites.toml explains each test that passes only on Kafka. --tests REGEX selects tests. Needs
+the ports 9092, 9093 and 9999.
+"""
 
 from interop.harness import Context
 from interop.suites.brokers import PASSWORD, Brokers, expect_free

@@ -1,4 +1,7 @@
-"""Sarama's own functional tests, through Toxiproxy, on three nodes of Apache Kafka and of Millrace."""
+"""Sarama's own functional tests, through Toxiproxy, on three nodes of Apache Kafka and of Millrace.
+
+interop/suites/suites.toml explains each test that passes only on Kafka. --tests REGEX selects tests.
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""Runs the book's tutorial: PostgreSQL, `millrace ingest`, Flink SQL and a result table."""
+"""Runs the book's tutorial: PostgreSQL, `millrace ingest`, Flink SQL and a result table.
+
+The results must be those that docs/src/guide/flink.md shows.
+"""
 
 import argparse
 import json

@@ -1,4 +1,10 @@
-"""A stream job on three nodes, and the kills that it must survive."""
+"""A stream job on three nodes, and the kills that it must survive.
+
+The checks flink, spark, streams and debezium run their engine as one process. While input flows, each sends
+SIGKILL to each node in turn, then to the engine, then to all at once, and last to the coordinator of an open
+transaction (except for Spark). Before a kill of the engine or the coordinator, it pauses the engine and
+confirms that a transaction or batch is unfinished.
+"""
 
 import signal
 import time
