@@ -2,6 +2,7 @@
 
 mod batch;
 mod bugs;
+mod coverage;
 mod explore;
 mod minimize;
 mod timeline;

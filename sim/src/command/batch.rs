@@ -7,83 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use common::{Mark, Rarity};
 use serde::Serialize;
-use sim::faults::Fault;
 use sim::random::Randomness;
 use sim::run::{Options, Outcome, run, run_config};
 use sim::swarm::{Config, FaultRates};
 
+use super::coverage::{self, BEYOND_PROMISE};
 use super::{FAILED, Mode, ModeArgs, Output, commit, run_placed, say};
 
-/// Seeds of a batch after which a common mark must have been hit.
-const COMMON_SEEDS: u64 = 2_000;
-/// The same for an uncommon one.
-const UNCOMMON_SEEDS: u64 = 20_000;
-/// Seeds of a batch after which every kind of fault must have struck.
-const FAULT_SEEDS: u64 = 200;
-/// Seeds after which each count of the batch's mode must be positive.
-const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 20] = [
-    "api.commits",
-    "api.offsets_held",
-    "api.offsets_taken",
-    "api.partial_responses",
-    "api.refusals",
-    "tables.adds",
-    "tables.definition_changes",
-    "tables.engine_errors",
-    "tables.engines_resumed",
-    "tables.expired_leases",
-    "tables.expired_rows",
-    "tables.loads_after_trim",
-    "tables.prefix_checkpoints",
-    "tables.retried_transactions",
-    "tables.served_scans",
-    "tables.service_commits",
-    "tables.snapshot_batches",
-    "tables.snapshot_scans",
-    "tables.unknown_outcomes",
-    "tables.unseen_streams",
-];
-/// Some of these are marks.
-const ARCHIVE_COUNTS: [&str; 21] = [
-    "archive.duties",
-    "archive.restored",
-    "archive.restored_after_fallback",
-    "archive.restored_with_loss",
-    "backup.pruned",
-    "backup.restored",
-    "backup.restored_with_damage",
-    "bucket.deleted",
-    "bucket.late",
-    "bucket.outage",
-    "bucket.response_lost",
-    "bucket.wrong_bytes",
-    "logserver.archive_read",
-    "logserver.archive_read_merged",
-    "logserver.evicted",
-    "logserver.eviction_adopted",
-    "logserver.trimmed_in_archive",
-    "mistake.clone",
-    "mistake.damage",
-    "mistake.lagging_copy",
-    "mistake.unmounted",
-];
-const KAFKA_COUNTS: [&str; 12] = [
-    "kafka.conditional_losses",
-    "kafka.coordinator_kills",
-    "kafka.delayed_ends",
-    "kafka.extreme_requests",
-    "kafka.fetched_after_gap",
-    "kafka.gateway_kills",
-    "kafka.producer_reconnects",
-    "kafka.record_deletions",
-    "kafka.state_trims",
-    "kafka.topic_recreations",
-    "kafka.transaction_commits",
-    "kafka.transaction_timeouts",
-];
 /// Failures that are printed in full, at most.
 const FAILURES_PRINTED_MAX: usize = 50;
 
@@ -107,6 +38,9 @@ pub(super) struct RunArgs {
     /// Skip seeds that have none of these faults, named by their rates, e.g. bad_disk_ms
     #[arg(long, value_delimiter = ',', value_parser = parse_rate)]
     with: Vec<String>,
+    /// Fail unless a seed hits all of these marks or faults, and print the seeds that do
+    #[arg(long, value_delimiter = ',', value_name = "PROBES")]
+    require: Vec<String>,
     #[command(flatten)]
     clients: ModeArgs,
     /// How to print the result
@@ -163,13 +97,17 @@ struct Summary {
     /// Failing seeds by the rule that they break.
     by_rule: BTreeMap<String, Vec<u64>>,
     failures: Vec<Failure>,
+    /// The probes of `--require`, and the seeds that have hit all of them.
+    required: Vec<String>,
+    required_hit_by: Vec<u64>,
 }
 
 pub(super) fn run_seeds(args: &RunArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let options = Options { without_damage: !args.damage, ..Options::default() };
     let how = (Mode::new(args.clients), args.twice, args.output);
-    let summary = run_all(args.seeds, &args.with, deadline, args.jobs, &options, how);
+    let summary =
+        run_all(args.seeds, (&args.with, &args.require), deadline, args.jobs, &options, how);
     report(&summary, args.output)
 }
 
@@ -181,19 +119,20 @@ pub(super) fn soak(args: &SoakArgs) -> ExitCode {
     }
     let deadline = Instant::now() + Duration::from_secs(60 * args.minutes);
     let (options, how) = (Options::default(), (Mode::Native, true, args.output));
-    let summary = run_all((from, u64::MAX), &[], Some(deadline), args.jobs, &options, how);
+    let summary = run_all((from, u64::MAX), (&[], &[]), Some(deadline), args.jobs, &options, how);
     report(&summary, args.output)
 }
 
 fn run_all(
     (from, to): (u64, u64),
-    with: &[String],
+    (with, required): (&[String], &[String]),
     deadline: Option<Instant>,
     jobs: u64,
     options: &Options,
     (mode, twice, output): (Mode, bool, Output),
 ) -> Summary {
-    let (next, summary) = (AtomicU64::new(from), Mutex::new(Summary::default()));
+    let next = AtomicU64::new(from);
+    let summary = Mutex::new(Summary { required: required.to_vec(), ..Summary::default() });
     let cpu_before = cpu_seconds();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
@@ -216,35 +155,14 @@ fn run_all(
     });
     let mut summary = summary.into_inner().expect("all threads have ended");
     summary.cpu_seconds = cpu_seconds() - cpu_before;
-    summary.close(options);
-    if !with.is_empty() || mode != Mode::Native {
-        // A selection of seeds is not expected to cover everything.
-        summary.marks_unhit.clear();
-        summary.faults_unhit.clear();
-    }
-    if summary.seeds >= COUNTED_SEEDS {
-        let counts: &[&str] = match mode {
-            Mode::Native | Mode::Liveness => &[],
-            Mode::Kafka => &KAFKA_COUNTS,
-            Mode::Tables => &TABLE_COUNTS,
-            Mode::Archive => &ARCHIVE_COUNTS,
-            Mode::OldRebuild => &["configure.old_rebuild"],
-            Mode::Operations => &[
-                "noticed.register_repaired",
-                "operations.copy_started",
-                "operations.drained_in_turn",
-                "operations.foreign_disk",
-                "operations.register_rebuilt",
-                "operations.rejoined",
-                "operations.settings_mixed",
-                "operations.joined_emptied",
-                "operations.joined_leader_lost",
-                "operations.lost_while_impaired",
-            ],
-        };
-        let is_hit =
-            |name: &str| summary.faults.contains_key(name) || summary.marks.contains_key(name);
-        summary.marks_unhit.extend(counts.iter().filter(|name| !is_hit(name)));
+    summary.close();
+    // A selection of seeds is not expected to cover everything.
+    if with.is_empty() && mode == Mode::Native {
+        summary.marks_unhit = summary.unhit(coverage::due_marks(summary.seeds));
+        summary.faults_unhit = summary.unhit(coverage::due_faults(summary.seeds, options));
+    } else {
+        summary.marks_unhit =
+            summary.unhit(coverage::due_counts(summary.seeds, mode).iter().copied());
     }
     summary
 }
@@ -267,8 +185,17 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
                 let some: Vec<u64> = seeds.iter().copied().take(10).collect();
                 say(&format!("{:6} x {rule}: {some:?}", seeds.len()));
             }
-            if let Some(count) = summary.faults.get("beyond_promise") {
-                say(&format!("{count} runs ended early with `replication` log servers faulty"));
+            if let Some(count) = summary.faults.get(BEYOND_PROMISE) {
+                let count_max = coverage::beyond_promise_max(summary.seeds);
+                say(&format!(
+                    "{count} runs ended early with `replication` log servers faulty; {count_max} may"
+                ));
+            }
+            if !summary.required.is_empty() {
+                say(&format!(
+                    "seeds that hit {:?}: {:?}",
+                    summary.required, summary.required_hit_by
+                ));
             }
             say(&format!(
                 "{} seeds, {} failed, {} simulated s in {} CPU s, {} commits, {} events, \
@@ -286,13 +213,12 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
             ));
         }
     }
-    let is_hit = summary.marks_unhit.is_empty() && summary.faults_unhit.is_empty();
-    let is_good = summary.failed == 0 && is_hit;
-    if is_good { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
+    if summary.has_passed() { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
 }
 
 pub(super) fn count_marks(seeds: (u64, u64), jobs: u64) -> BTreeMap<&'static str, u64> {
-    run_all(seeds, &[], None, jobs, &Options::default(), (Mode::Native, false, Output::Json)).marks
+    run_all(seeds, (&[], &[]), None, jobs, &Options::default(), (Mode::Native, false, Output::Json))
+        .marks
 }
 
 /// The figure to compare with other simulators: five nodes, 20 clients, faults as ever.
@@ -360,6 +286,11 @@ impl Summary {
         for (kind, count) in &outcome.struck {
             *self.faults.entry(kind).or_default() += count;
         }
+        if !self.required.is_empty()
+            && self.required.iter().all(|probe| coverage::has_hit(&outcome, probe))
+        {
+            self.required_hit_by.push(outcome.seed);
+        }
         let Some(failure) = outcome.failure else { return };
         self.failed += 1;
         self.by_rule.entry(failure.rule.to_owned()).or_default().push(outcome.seed);
@@ -380,25 +311,26 @@ impl Summary {
     }
 
     /// Turns sums into what is printed.
-    fn close(&mut self, options: &Options) {
+    fn close(&mut self) {
         self.simulated_seconds /= 1_000;
-        let due = |rarity| match rarity {
-            Rarity::Common => self.seeds >= COMMON_SEEDS,
-            Rarity::Uncommon => self.seeds >= UNCOMMON_SEEDS,
-            Rarity::Rare => false,
-        };
-        self.marks_unhit = Mark::ALL
-            .iter()
-            .filter(|mark| due(mark.rarity()) && !self.marks.contains_key(mark.name()))
-            .map(|mark| mark.name())
-            .collect();
-        let is_due = self.seeds >= FAULT_SEEDS;
-        let is_drawn = |kind: &&str| !(options.without_damage && Fault::DAMAGE.contains(kind));
-        let kinds = Fault::KINDS.iter().copied().filter(is_drawn);
-        self.faults_unhit = kinds
-            .filter(|kind| is_due && self.faults.get(kind).is_none_or(|count| *count == 0))
-            .collect();
+        self.required_hit_by.sort_unstable();
         self.failures.truncate(FAILURES_PRINTED_MAX);
+    }
+
+    fn has_passed(&self) -> bool {
+        self.failed == 0
+            && self.marks_unhit.is_empty()
+            && self.faults_unhit.is_empty()
+            && (self.required.is_empty() || !self.required_hit_by.is_empty())
+            && self.count(BEYOND_PROMISE) <= coverage::beyond_promise_max(self.seeds)
+    }
+
+    fn unhit(&self, due: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
+        due.filter(|name| self.count(name) == 0).collect()
+    }
+
+    fn count(&self, name: &str) -> u64 {
+        self.marks.get(name).or(self.faults.get(name)).copied().unwrap_or(0)
     }
 }
 
@@ -415,4 +347,29 @@ fn cpu_ticks() -> u64 {
     let fields: Vec<&str> = behind_name.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
     ticks(11) + ticks(12)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_fails_if_too_many_runs_are_beyond_the_promise() {
+        for (count, has_passed) in [(22, true), (23, false)] {
+            let faults = BTreeMap::from([(BEYOND_PROMISE, count)]);
+            assert_eq!(
+                Summary { seeds: 2_000, faults, ..Summary::default() }.has_passed(),
+                has_passed
+            );
+        }
+    }
+
+    #[test]
+    fn a_pinned_seed_fails_without_its_probe() {
+        for (probe, has_passed) in [("proxy.heartbeat", true), ("kafka.batches", false)] {
+            let mut summary = Summary { required: vec![probe.to_owned()], ..Summary::default() };
+            summary.add(Mode::Native, run(1, &Options::default()), Output::Json);
+            assert_eq!(summary.has_passed(), has_passed, "{probe}");
+        }
+    }
 }

@@ -218,12 +218,12 @@ pub type SharedHandle = Rc<RefCell<Shared>>;
 
 impl Shared {
     /// Whether this seed has commit batches and proxy jobs. It draws nothing, so that the other seeds, which
-    /// include those in `scripts/verify`, keep their histories.
+    /// include the pinned ones, keep their histories.
     pub(crate) const fn has_batches_and_jobs(&self) -> bool {
         self.seed % 3 == 2
     }
 
-    /// Whether writers give up on commits. The single seeds in `scripts/verify` keep their histories.
+    /// Whether writers give up on commits. The pinned seeds keep their histories.
     const fn has_impatient_callers(&self) -> bool {
         self.seed % 8 == 6
     }
