@@ -13,3 +13,4 @@ mod node;
 mod operate;
 mod register_contract;
 mod sdk;
+mod sql;

@@ -15,7 +15,7 @@
 
 mod archive;
 mod damage;
-mod deployment;
+pub(crate) mod deployment;
 pub(crate) mod fixtures;
 mod history;
 mod kafka_load;

@@ -1,0 +1,91 @@
+//! The main path of the SQL frontend. The `sql_` checks of `scripts/interop` compare it with PostgreSQL.
+
+use std::net::TcpStream;
+use std::process::Command;
+
+use futures_util::future::join_all;
+use tests::{Node, SMALL_FILES, free_address, run, sql_binary, wait_until};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, NoTls};
+
+use crate::durability::deployment::Process;
+
+const SALE: &str = "UPDATE stock SET amount = amount - 1 WHERE sku = 'tea'";
+
+#[test]
+fn concurrent_transactions_commit_once_and_outlast_a_kill() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontends = [(); 2].map(|()| Frontend::start(&node));
+    run(async {
+        let client = with_stock(&frontends[0]).await;
+        client.batch_execute("CREATE TABLE sales (id integer PRIMARY KEY)").await.unwrap();
+        let sale = |id| format!("{SALE}; INSERT INTO sales VALUES ({id})");
+        let sell = async |id: usize| {
+            frontends[id % 2].connect().await.batch_execute(&sale(id)).await.unwrap();
+        };
+        join_all((0..8).map(sell)).await;
+        let repeated = client.batch_execute(&sale(3)).await.unwrap_err();
+        assert_eq!(repeated.code(), Some(&SqlState::UNIQUE_VIOLATION));
+    });
+    node.kill();
+    node.start_again();
+    let frontend = Frontend::start(&node);
+    assert_eq!(run(async { amount(&frontend.connect().await).await }), 92);
+    assert_eq!(node.cli(&["pull", "sales"]).json().len(), 8);
+}
+
+#[test]
+fn a_conflict_is_replayed_unless_the_client_has_seen_the_old_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontends = [(); 2].map(|()| Frontend::start(&node));
+    run(async {
+        let first = with_stock(&frontends[0]).await;
+        let second = frontends[1].connect().await;
+        let refused = Some(SqlState::T_R_SERIALIZATION_FAILURE);
+        for (returning, code, left) in [("", None, 98), ("RETURNING amount", refused, 97)] {
+            first.batch_execute(&format!("BEGIN; {SALE} {returning}")).await.unwrap();
+            second.batch_execute(SALE).await.unwrap();
+            let error = first.batch_execute("COMMIT").await.err();
+            assert_eq!(error.map(|error| error.code().unwrap().clone()), code);
+            assert_eq!(amount(&second).await, left);
+        }
+    });
+}
+
+/// A running `millrace-sql`.
+pub(crate) struct Frontend {
+    address: String,
+    _process: Process,
+}
+
+impl Frontend {
+    pub(crate) fn start(node: &Node) -> Self {
+        let address = free_address();
+        let mut command = Command::new(sql_binary());
+        command.args(["--listen", &address, "--dir"]).arg(node.directory());
+        let _process = Process(command.spawn().unwrap());
+        wait_until(|| TcpStream::connect(&address).is_ok());
+        Self { address, _process }
+    }
+
+    pub(crate) async fn connect(&self) -> Client {
+        let url = format!("postgres://test@{}", self.address);
+        let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        client
+    }
+}
+
+async fn with_stock(frontend: &Frontend) -> Client {
+    let client = frontend.connect().await;
+    let create = "CREATE TABLE stock (sku text PRIMARY KEY, amount integer NOT NULL)";
+    client.batch_execute(create).await.unwrap();
+    client.execute("INSERT INTO stock VALUES ($1, $2)", &[&"tea", &100]).await.unwrap();
+    client
+}
+
+async fn amount(client: &Client) -> i32 {
+    client.query_one("SELECT amount FROM stock WHERE sku = $1", &[&"tea"]).await.unwrap().get(0)
+}
