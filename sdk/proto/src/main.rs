@@ -1,5 +1,5 @@
-//! Writes `gateways/api/src/generated` and `openapi.json` from the protobuf definition. It needs `protoc`; other
-//! builds do not.
+//! Writes `gateways/api/src/generated` and `openapi.json` from the protobuf definition. It needs `protoc`;
+//! other builds do not.
 
 mod openapi;
 

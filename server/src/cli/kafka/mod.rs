@@ -27,7 +27,7 @@ pub(crate) enum KafkaVerb {
     /// Lists consumer groups with their offsets and lag.
     #[command(after_help = "Example:\n  millrace kafka groups --dir ./data")]
     Groups(ConnectArgs),
-    /// Edits the file for `serve --kafka-users`. Nodes read it when they start and on SIGHUP.
+    /// Edits the file for `serve --kafka-users`. Nodes reload it when it changes, and on SIGHUP.
     #[command(
         subcommand,
         after_help = "Example:\n  millrace kafka user add engine --file users <password"
