@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
@@ -103,6 +104,33 @@ class Millrace:
             return bool(cluster["serving"] and not cluster["plan"]["absent"])
 
         wait_until("all log servers", replicated, pause=0.2)
+
+    def leader(self) -> int:
+        """Waits until a node leads. All nodes must be running."""
+
+        def leads(node: int) -> bool:
+            connect = ("--connect", self.native[node], "--tls-ca", self.authority.certificate)
+            status = json.loads(run(self.binary, "status", "-o", "json", *connect))
+            return bool(status["recovery"]["phase"] == "serving")
+
+        return wait_until("a leader", lambda: next(filter(leads, self.native), None))
+
+    def restore(self, backup: Path) -> None:
+        """Replaces all nodes with a standalone one, at the addresses of node 1."""
+        self.stop()
+        data = self.directory / "node-1"
+        shutil.rmtree(data)
+        run(self.binary, "restore", backup, "--dir", data)
+        command = self.servers[1].command
+        for option in {"--cluster", "--node", "--listen"}.intersection(command):
+            index = command.index(option)
+            del command[index : index + 2]
+        command += ["--listen", self.native[1]]
+        for by_node in (self.servers, self.ports, self.native, self.http, self.api):
+            for node in by_node.keys() - {1}:
+                del by_node[node]
+        self.bootstrap = f"{HOST}:{self.ports[1]}"
+        self.restart(1)
 
     def stop(self) -> None:
         for node in self.servers:

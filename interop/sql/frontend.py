@@ -11,6 +11,8 @@ from interop.harness import HOST, INSTALL_SECONDS, Argument, Context, Server, ex
 from interop.millrace import Millrace, binary
 
 Connection = psycopg.Connection[tuple[Any, ...]]
+# After these SQLSTATEs, nothing has committed.
+RETRYABLE_STATES = ("40001", "57P03")
 
 
 class Frontend(Server):
