@@ -1,0 +1,33 @@
+"""List appends through SQL, the API and the Python SDK are strictly serializable under faults and DDL.
+
+Three nodes and two SQL frontends are killed and paused. Every interface must commit after each fault, and
+during those that the cluster tolerates. The long form has more faults, and must also find each injected bug.
+"""
+
+import argparse
+
+from interop.drill.programs import install_sdk
+from interop.harness import Context
+from interop.oracles.bugs import OrderBug, expect_found
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    option = parser.add_argument_group("one_order").add_argument
+    option("--order-seed", type=int, default=0, metavar="SEED", help="of the transactions and faults")
+    option("--order-bug", type=OrderBug, choices=list(OrderBug), help="inject a bug, so that the check fails")
+    option(
+        "--replace-tables",
+        action="store_true",
+        help="also drop and recreate a table, which can fail: a concurrent read may find it empty",
+    )
+
+
+def check(context: Context) -> str:
+    install_sdk()
+    # Imported late, so that other checks run without the SDK.
+    from interop.oracles.order.run import run
+
+    figures = run(context, context.options.order_bug)
+    if context.short:
+        return figures
+    return f"{figures}; {expect_found(context, list(OrderBug), run)}"

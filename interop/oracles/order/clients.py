@@ -1,0 +1,208 @@
+"""Runs a list-append transaction through each interface. A new one needs a `Client` in `connect_all`."""
+
+import json
+from abc import ABC, abstractmethod
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from random import Random
+from uuid import uuid4
+
+import millrace
+import psycopg
+
+from interop.api.curl import Json
+from interop.harness import Context, expect
+from interop.millrace import Millrace
+from interop.oracles import sdk
+from interop.oracles.bugs import OrderBug
+from interop.oracles.order.history import Append, Key, Lists, Outcome, Read, Transaction
+from interop.oracles.order.tables import decode_list, decode_row, encode_key, encode_row
+from interop.sql.frontend import RETRYABLE_STATES, Connection, Frontend
+
+# Short, so that faults cause unknown outcomes. A timeout fails no check.
+TIMEOUT_SECONDS = 5
+SAVEPOINT_FRACTION = 0.1
+# A lost connection has no SQLSTATE.
+UNKNOWN_STATES = ("08007", None)
+
+
+def connect_all(
+    context: Context, cluster: Millrace, frontends: list[Frontend], bug: OrderBug | None
+) -> list["Client"]:
+    """Frontends and SDK connections have two clients each, which share their caches."""
+    addresses = list(cluster.api.values())
+    databases = [sdk.connect(context, cluster, TIMEOUT_SECONDS, caches_tables=each) for each in (True, False)]
+    return [
+        *(SqlClient(frontend) for frontend in frontends * 2),
+        *(ApiClient(address, addresses, bug) for address in addresses),
+        *(SdkClient(database, bug) for database in databases * 2),
+    ]
+
+
+class Client(ABC):
+    interface: str
+
+    @abstractmethod
+    def execute(self, transaction: Transaction, random: Random) -> Outcome:
+        """Fills in the reads and any error. ABORTED needs the manual's promise that nothing is stored."""
+
+
+class SqlClient(Client):
+    interface = "SQL"
+
+    def __init__(self, frontend: Frontend) -> None:
+        self.frontend = frontend
+        self.session: Connection | None = None
+
+    def execute(self, transaction: Transaction, random: Random) -> Outcome:
+        may_commit = False
+        try:
+            self.session = self.session or self.frontend.connect()
+            if len(transaction.operations) == 1:
+                may_commit = True
+                self._apply(self.session, transaction.operations[0], random)
+                return Outcome.COMMITTED
+            self.session.execute("BEGIN")
+            for operation in transaction.operations:
+                if random.random() < SAVEPOINT_FRACTION:
+                    self.session.execute("SAVEPOINT undone")
+                    self._apply(self.session, Append(operation.key, -1), random)
+                    self.session.execute("ROLLBACK TO undone")
+                self._apply(self.session, operation, random)
+            may_commit = True
+            self.session.execute("COMMIT")
+            return Outcome.COMMITTED
+        except psycopg.Error as error:
+            expect_transient(error)
+            transaction.error = error.sqlstate or "disconnected"
+            if self.session:
+                self.session.close()
+            self.session = None
+            return Outcome.UNKNOWN if may_commit and error.sqlstate in UNKNOWN_STATES else Outcome.ABORTED
+
+    def _apply(self, session: Connection, operation: Append | Read, random: Random) -> None:
+        table, id = operation.key
+        if isinstance(operation, Append):
+            conflict = f"ON CONFLICT (id) DO UPDATE SET list = {table}.list || excluded.list"
+            insert = f"INSERT INTO {table} (id, list) VALUES (%s, %s) {conflict}"
+            session.execute(insert, (id, f" {operation.element}"))
+        else:
+            condition = random.choice([f"id = {id}", f"id BETWEEN {id} AND {id + 1}"])
+            rows = session.execute(f"SELECT id, list FROM {table} WHERE {condition}")
+            operation.elements = decode_list(" ".join(text for found, text in rows if found == id))
+
+
+class ApiClient(Client):
+    interface = "API"
+
+    def __init__(self, address: str, addresses: list[str], bug: OrderBug | None) -> None:
+        self.address = address
+        self.addresses = addresses
+        self.bug = bug
+        self.snapshot: Json = {}
+
+    def execute(self, transaction: Transaction, random: Random) -> Outcome:
+        if self.bug is not OrderBug.STALE_READ or transaction.appends:
+            self.snapshot = {}
+        keys = sorted({operation.key for operation in transaction.operations})
+        results: list[Json] = []
+        for group in random.choice([[keys], [[key] for key in keys]]):
+            response = post(self.address, "read", {"reads": list(map(selector, group)), **self.snapshot})
+            if "error" in response:
+                transaction.error = response["error"]["code"]
+                return Outcome.ABORTED
+            results += response["results"]
+            self.snapshot = {"version": response["version"]}
+        rows = {key: row for key, result in zip(keys, results, strict=True) for row in result["rows"]}
+        writes = self._apply(transaction, {key: decode_row(row["value"]) for key, row in rows.items()})
+        if not writes:
+            return Outcome.COMMITTED
+        if random.getrandbits(1):
+            ranges = [each for result in results for each in result["ranges"]]
+            request = {"read_version": self.snapshot["version"], "ranges": ranges, "writes": writes}
+            return self._write(transaction, "commit", request, random)
+        conditions = [
+            selector(key) | ({"position": rows[key]["position"]} if key in rows else {"exists": False})
+            for key in keys
+        ]
+        return self._write(transaction, "transact", {"conditions": conditions, "writes": writes}, random)
+
+    def _apply(self, transaction: Transaction, lists: Lists) -> list[Json]:
+        for operation in transaction.operations:
+            elements = lists.get(operation.key, [])
+            if isinstance(operation, Append):
+                lists[operation.key] = [*elements, operation.element]
+            else:
+                operation.elements = elements
+        written = sorted({append.key for append in transaction.appends})
+        return [selector(key) | {"value": encode_row(key, lists[key])} for key in written]
+
+    def _write(self, transaction: Transaction, method: str, request: Json, random: Random) -> Outcome:
+        """Half of the requests have an id, and are repeated on each node until one responds."""
+        addresses = [self.address]
+        if random.getrandbits(1):
+            request["request_id"] = str(uuid4())
+            addresses += self.addresses
+        outcome = Outcome.ABORTED
+        for address in addresses:
+            response = post(address, method, request)
+            if "error" not in response:
+                return Outcome.COMMITTED if response["committed"] else Outcome.ABORTED
+            transaction.error = response["error"]["code"]
+            # A later error says nothing about this attempt.
+            if response["error"]["outcome_unknown"]:
+                outcome = Outcome.UNKNOWN
+        return outcome
+
+
+class SdkClient(Client):
+    interface = "SDK"
+
+    def __init__(self, database: millrace.Database, bug: OrderBug | None) -> None:
+        self.database = database
+        self.bug = bug
+        self.tables: dict[str, millrace.Table] = {}
+
+    def execute(self, transaction: Transaction, random: Random) -> Outcome:
+        try:
+            for name in {operation.key.table for operation in transaction.operations} - self.tables.keys():
+                self.tables[name] = self.database.table(name, create=False)
+            self.database.run(lambda attempt: self._apply(attempt, transaction))
+        except millrace.Error as error:
+            transaction.error = error.name
+            # A table may have been replaced.
+            self.tables.clear()
+            return Outcome.UNKNOWN if isinstance(error, millrace.OutcomeUnknownError) else Outcome.ABORTED
+        return Outcome.COMMITTED
+
+    def _apply(self, attempt: millrace.Transaction, transaction: Transaction) -> None:
+        for operation in transaction.operations:
+            table = self.tables[operation.key.table]
+            key = encode_key(operation.key)
+            if isinstance(operation, Append):
+                row = attempt.get(table, key, snapshot=self.bug is OrderBug.LOST_UPDATE)
+                attempt.put(table, key, encode_row(operation.key, [*decode_row(row), operation.element]))
+            else:
+                row = attempt.get(table, key, snapshot=self.bug is OrderBug.WRITE_SKEW)
+                operation.elements = decode_row(row)
+
+
+def expect_transient(error: psycopg.Error) -> None:
+    expect(
+        error.sqlstate in RETRYABLE_STATES + UNKNOWN_STATES, f"SQL has failed with {error.sqlstate}: {error}"
+    )
+
+
+def selector(key: Key) -> Json:
+    return {"table": key.table, "key": encode_key(key)}
+
+
+def post(address: str, method: str, request: Json) -> Json:
+    """One attempt. Starting curl would take long enough to hide a stale read."""
+    try:
+        with closing(HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as http:
+            http.request("POST", f"/v1/{method}", json.dumps(request), {"Content-Type": "application/json"})
+            return dict(json.load(http.getresponse()))
+    except (OSError, HTTPException) as error:
+        is_sent = not isinstance(error, ConnectionRefusedError)
+        return {"error": {"code": type(error).__name__, "outcome_unknown": is_sent}}

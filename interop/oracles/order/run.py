@@ -1,0 +1,73 @@
+"""One run: a cluster, the workload under each fault, and the verdict."""
+
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from interop.harness import HANG_SECONDS, Context, Failure
+from interop.millrace import Millrace
+from interop.oracles import sdk
+from interop.oracles.bugs import OrderBug, WrongResult
+from interop.oracles.order.checker import find_anomalies
+from interop.oracles.order.clients import TIMEOUT_SECONDS, connect_all
+from interop.oracles.order.ddl import schema_changes
+from interop.oracles.order.faults import Nemesis
+from interop.oracles.order.history import Lists, Outcome, Transaction
+from interop.oracles.order.tables import COLUMNS, TABLES, read_all
+from interop.oracles.order.workload import Workload
+from interop.sql.frontend import Frontend
+
+# Through each interface: at the start, during each tolerated fault, and after each fault.
+SHORT_COMMITS_MIN = 10
+LONG_COMMITS_MIN = 25
+# An injected bug needs conflicts, but no faults.
+BUG_COMMITS_MIN = 150
+ANOMALIES_SHOWN = 5
+
+
+def run(parent: Context, bug: OrderBug | None) -> str:
+    seed = parent.options.order_seed
+    commits_min = BUG_COMMITS_MIN if bug else SHORT_COMMITS_MIN if parent.short else LONG_COMMITS_MIN
+    with Context(parent.subdirectory(f"seed-{seed}"), parent.options) as context:
+        cluster = Millrace(context, 3, gateway=False, api=True)
+        database = sdk.connect(context, cluster, HANG_SECONDS, caches_tables=True)
+        for table in TABLES:
+            database.table(table, columns=COLUMNS)
+        frontends = [Frontend(context, cluster, "--timeout-seconds", TIMEOUT_SECONDS) for _ in range(2)]
+        clients = connect_all(context, cluster, frontends, bug)
+        workload = Workload(context, clients, frontends, schema_changes(context.options.replace_tables), seed)
+        context.callback(save, workload.history, context.directory / "history.txt")
+
+        nemesis = Nemesis(cluster, frontends, Random(seed), partial(workload.wait_for_commits, commits_min))
+        faults = [] if bug else nemesis.schedule(context.short)
+        workload.wait_for_commits(commits_min)
+        for fault in faults:
+            try:
+                cluster.wait_until_replicated()
+                fault()
+                workload.wait_for_commits(commits_min)
+            except Failure as failure:
+                raise Failure(f"{fault.__name__}: {failure}") from None
+        workload.finish()
+        expect_strictly_serializable(workload.history, read_all(database))
+
+    outcomes = Counter(transaction.outcome for transaction in workload.history)
+    writes = ", ".join(f"{interface} {count:,}" for interface, count in sorted(workload.commits().items()))
+    return (
+        f"{outcomes[Outcome.COMMITTED]:,} transactions in one order (with appends: {writes}) over "
+        f"{len(faults)} faults and {workload.ddl_commits} schema changes; "
+        f"{outcomes[Outcome.ABORTED]:,} aborted, {outcomes[Outcome.UNKNOWN]} unknown"
+    )
+
+
+def expect_strictly_serializable(history: list[Transaction], final: Lists) -> None:
+    if anomalies := find_anomalies(history, final):
+        counts = dict(Counter(anomaly.name for anomaly in anomalies))
+        shown = "".join(f"\n  {name}: {evidence}" for name, evidence in anomalies[:ANOMALIES_SHOWN])
+        raise WrongResult(f"not strictly serializable: {counts}{shown}")
+
+
+def save(history: list[Transaction], file: Path) -> None:
+    """A seed does not fix the interleaving, so this may be the only record of a failure."""
+    file.write_text("".join(f"{transaction}\n" for transaction in history))

@@ -1,0 +1,101 @@
+"""Runs random transactions and DDL on threads, and records the history."""
+
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from itertools import count
+from random import Random
+from threading import Event
+from time import monotonic
+
+import psycopg
+
+from interop.harness import Context, wait_until
+from interop.oracles.order.clients import Client, expect_transient
+from interop.oracles.order.ddl import Ddl
+from interop.oracles.order.history import Append, Key, Outcome, Read, Transaction
+from interop.oracles.order.tables import TABLES
+from interop.sql.frontend import Frontend
+
+OPERATIONS_MAX = 4
+# Few keys are in use at a time, so that transactions conflict. They change, so that lists stay short.
+ACTIVE_KEYS = 8
+TRANSACTIONS_PER_KEY = 60
+# Keeps the fastest clients from winning every conflict.
+PAUSE_SECONDS = 0.01
+ERROR_PAUSE_SECONDS = 0.1
+DDL_PAUSE_SECONDS = 0.5
+
+
+class Workload:
+    def __init__(
+        self, context: Context, clients: list[Client], frontends: list[Frontend], ddl: list[Ddl], seed: int
+    ) -> None:
+        self.history: list[Transaction] = []
+        self.interfaces = sorted({client.interface for client in clients})
+        self.ddl = ddl
+        self.ddl_commits = 0
+        self.elements = count()
+        self.stopping = Event()
+        pool = ThreadPoolExecutor(len(clients) + 1)
+        # After a failure, a blocked client returns only when the context has stopped its server.
+        context.callback(pool.shutdown, wait=False)
+        context.callback(self.stopping.set)
+        self.tasks = [pool.submit(self._run_ddl, frontends, Random(f"{seed} DDL"))]
+        for index, client in enumerate(clients):
+            self.tasks.append(pool.submit(self._run_client, client, Random(f"{seed} {index}")))
+
+    def commits(self, first: int = 0) -> Counter[str]:
+        """The acknowledged transactions with appends, by interface, from an index of the history on."""
+        writes = (transaction for transaction in self.history[first:] if transaction.appends)
+        return Counter(write.interface for write in writes if write.outcome is Outcome.COMMITTED)
+
+    def wait_for_commits(self, commits_min: int) -> None:
+        """Only transactions that start from now on count."""
+        first = len(self.history)
+
+        def wait(interface: str) -> None:
+            what = f"{commits_min} commits through {interface}"
+            wait_until(what, lambda: self._is_running() and self.commits(first)[interface] >= commits_min)
+
+        for interface in self.interfaces:
+            wait(interface)
+
+    def finish(self) -> None:
+        wait_until("each schema change", lambda: self._is_running() and self.ddl_commits >= len(self.ddl))
+        self.stopping.set()
+        wait_until("the clients to stop", lambda: not self._is_running())
+
+    def _is_running(self) -> bool:
+        """Raises the error of a thread that has failed."""
+        ended = [task for task in self.tasks if task.done()]
+        for task in ended:
+            task.result()
+        return len(ended) < len(self.tasks)
+
+    def _run_client(self, client: Client, random: Random) -> None:
+        while not self.stopping.is_set():
+            transaction = Transaction(client.interface, self._operations(random), monotonic())
+            self.history.append(transaction)
+            transaction.outcome = client.execute(transaction, random)
+            transaction.end = monotonic()
+            self.stopping.wait(ERROR_PAUSE_SECONDS if transaction.error else PAUSE_SECONDS)
+
+    def _operations(self, random: Random) -> list[Append | Read]:
+        first_id = len(self.history) // TRANSACTIONS_PER_KEY
+        tables = random.choices(list(TABLES), list(TABLES.values()), k=random.randint(1, OPERATIONS_MAX))
+        keys = [Key(table, first_id + random.randrange(ACTIVE_KEYS)) for table in tables]
+        fraction = random.choice([0, 0.5, 0.5, 1])
+        return [Append(key, next(self.elements)) if random.random() < fraction else Read(key) for key in keys]
+
+    def _run_ddl(self, frontends: list[Frontend], random: Random) -> None:
+        """Repeats each change until it commits."""
+        while not self.stopping.wait(ERROR_PAUSE_SECONDS):
+            try:
+                with closing(random.choice(frontends).connect()) as session:
+                    self.ddl[self.ddl_commits % len(self.ddl)](session, random)
+            except psycopg.Error as error:
+                expect_transient(error)
+            else:
+                self.ddl_commits += 1
+                self.stopping.wait(DDL_PAUSE_SECONDS)
