@@ -1,0 +1,1 @@
+"""Compares every reader with a model after each event. Start at run.py."""

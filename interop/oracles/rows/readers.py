@@ -1,0 +1,246 @@
+"""Reads all rows through each interface. To add one, decorate a function with `@reader`.
+
+A reader that sets its replica's position gets that replica again, and resumes. Others get an empty one.
+"""
+
+import json
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from typing import Any
+from urllib.parse import urlencode
+from uuid import uuid4
+
+import millrace
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_STORED, KafkaError, TopicPartition
+
+from interop.api.curl import Json
+from interop.engines.flink_cluster import BATCH
+from interop.harness import HANG_SECONDS, expect, wait_until
+from interop.monitoring.web import fetch_json
+from interop.oracles.bugs import RowsBug
+from interop.oracles.rows.replica import Replica
+from interop.oracles.rows.subject import Kind, Subject
+
+# Rows, or their JSON.
+Result = Iterable[object]
+Reader = Callable[[Subject, Replica], Result]
+READERS: dict[Reader, Callable[[Subject], bool]] = {}
+KAFKA_SETTINGS = {
+    "auto.offset.reset": "error",
+    "enable.auto.commit": False,
+    "enable.partition.eof": True,
+    "fetch.wait.max.ms": 10,
+}
+
+
+def readers_of(subject: Subject) -> list[Reader]:
+    return [read for read, applies in READERS.items() if applies(subject)]
+
+
+def reader(applies: Callable[[Subject], bool] = lambda _: True) -> Callable[[Reader], Reader]:
+    def register(read: Reader) -> Reader:
+        READERS[read] = applies
+        return read
+
+    return register
+
+
+@reader(lambda subject: subject.is_typed)
+def sql_select(subject: Subject, _: Replica) -> Result:
+    return subject.via.sql(f'SELECT * FROM "{subject.name}"')
+
+
+@reader(lambda subject: subject.is_table)
+def sdk_scan(subject: Subject, _: Replica) -> Result:
+    return scan(subject.via.cached_sdk, subject.name)
+
+
+@reader(lambda subject: subject.is_table)
+def sdk_uncached_scan(subject: Subject, _: Replica) -> Result:
+    return scan(subject.via.uncached_sdk, subject.name)
+
+
+@reader()
+def sdk_pull(subject: Subject, replica: Replica) -> Result:
+    with subject.via.sdk.pull(subject.handle()) as pull:
+        expect(not pull.trimmed_streams, "the stream is trimmed")
+        while batch := pull.next_batch(HANG_SECONDS):
+            replica.apply_sdk(batch.records)
+    return replica.rows.values()
+
+
+@reader()
+def sdk_subscription(subject: Subject, replica: Replica) -> Result:
+    sdk = subject.via.sdk
+    skips_record = subject.via.bug is RowsBug.SKIPPED_RECORD and bool(replica.position)
+    if not replica.position:
+        replica.position = f"copy-of-{subject.name}"
+        sdk.unsubscribe(replica.position, subject.handle())
+    end = sdk.latest_version()
+    with sdk.subscribe(replica.position, subject.handle(), watermarks=0.05) as subscription:
+        expect(not subscription.trimmed_streams, "the stream is trimmed")
+        while batch := subscription.next_batch(HANG_SECONDS):
+            if batch.deleted:
+                replica.rows.clear()
+            if skips_record and batch.records:
+                del batch.records[0]
+                skips_record = False
+            replica.apply_sdk(batch.records)
+            if batch.version >= end and not batch.may_be_partial:
+                subscription.checkpoint(batch.version)
+                break
+    return replica.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
+def api_scan(subject: Subject, _: Replica) -> Result:
+    (result,) = subject.via.api().call("read", {"reads": [{"table": subject.name}]})["results"]
+    return [row["value"] for row in result["rows"]]
+
+
+@reader()
+def api_pull(subject: Subject, replica: Replica) -> Result:
+    pull_api(subject, replica, {})
+    return replica.rows.values()
+
+
+@reader()
+def api_watch(subject: Subject, replica: Replica) -> Result:
+    pull_api(subject, replica, {"key_prefix": "[]" if subject.is_typed else "["})
+    return replica.rows.values()
+
+
+@reader()
+def api_resume_token(subject: Subject, replica: Replica) -> Result:
+    replica.position = pull_api(subject, replica, {"resume_token": replica.position})["resume_token"]
+    return replica.rows.values()
+
+
+@reader()
+def api_after_version(subject: Subject, replica: Replica) -> Result:
+    start = {"after": replica.position} if replica.position else {}
+    replica.position = pull_api(subject, replica, start)["version"]
+    return replica.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
+def cli_scan(subject: Subject, _: Replica) -> Result:
+    return [row["value"] for row in subject.via.cli_json("table", "scan", subject.name)]
+
+
+@reader()
+def cli_pull(subject: Subject, replica: Replica) -> Result:
+    replica.apply_cli(subject.via.cli_json("pull", subject.name))
+    return replica.rows.values()
+
+
+@reader()
+def cli_new_cursor(subject: Subject, replica: Replica) -> Result:
+    try:
+        subject.via.cli_json("cursor", "create", subject.name, "once")
+        replica.apply_cli(subject.via.cli_json("pull", subject.name, "--cursor", "once", "--yes"))
+    finally:
+        subject.via.sdk.unsubscribe("once", subject.handle())
+    return replica.rows.values()
+
+
+@reader()
+def cli_after_version(subject: Subject, replica: Replica) -> Result:
+    """It starts through the API, because the command reads no snapshot."""
+    if not replica.position:
+        return api_after_version(subject, replica)
+    replica.apply_cli(subject.via.cli_json("pull", subject.name, "--from", replica.position))
+    replica.position = str(subject.via.sdk.latest_version())
+    return replica.rows.values()
+
+
+# The page shortens the long values of the captured table.
+@reader(lambda subject: subject.is_table and not subject.is_captured)
+def web_page(subject: Subject, _: Replica) -> Result:
+    query = {"stream": subject.name}
+    while True:
+        page = fetch_json(f"http://{subject.via.cluster.http[1]}/api/rows?{urlencode(query)}")
+        yield from (row["value"] for row in page["rows"])
+        if not page["next"]:
+            return
+        query["next"] = page["next"]
+
+
+@reader()
+def kafka_from_start(subject: Subject, replica: Replica) -> Result:
+    return consume(subject, replica, OFFSET_BEGINNING)
+
+
+@reader()
+def kafka_group(subject: Subject, replica: Replica) -> Result:
+    offset = OFFSET_STORED if replica.position else OFFSET_BEGINNING
+    replica.position = subject.name
+    return consume(subject, replica, offset)
+
+
+@reader(
+    lambda subject: subject.kind in (Kind.SQL_TABLE, Kind.CAPTURED_TABLE) and subject.via.flink is not None
+)
+def flink_query(subject: Subject, _: Replica) -> Result:
+    table = ".".join(f"`{part}`" for part in subject.name.split("."))
+    rows = subject.via.flink_sql(f"SELECT id, {', '.join(subject.columns)} FROM {table}", BATCH)
+    return [{"id": int(id), **dict(zip(subject.columns, cells, strict=True))} for id, *cells in rows]
+
+
+# Such a job occupies one of Flink's two slots.
+@reader(lambda subject: subject.kind is Kind.SQL_TABLE and subject.via.flink is not None)
+def flink_job(subject: Subject, replica: Replica) -> Result:
+    """A job that keeps running copies the table. It ignores new columns, so those need a new job."""
+    via = subject.via
+    flink = via.flink
+    assert flink
+    columns = ", ".join(f"{column} STRING" for column in subject.columns)
+    job, target, job_columns = json.loads(replica.position) if replica.position else ("", "", "")
+    if job_columns != columns:
+        for running in flink.rest("jobs/overview")["jobs"]:
+            if running["state"] == "RUNNING" and "copy_" in running["name"]:
+                flink.cancel(running["jid"])
+        target = f"copy_{uuid4().hex}"
+        create = f"CREATE TABLE {target} (id INT PRIMARY KEY NOT ENFORCED, {columns});\n"
+        job = via.flink_sql(f"{create}INSERT INTO {target} SELECT * FROM {subject.name}")
+        replica.position = json.dumps([job, target, columns])
+
+    def has_last_write() -> bool:
+        flink.state(job)
+        return bool(via.sql(f"SELECT id FROM {target} WHERE id = {max(subject.model.by_id)}"))
+
+    wait_until("Flink's copy", has_last_write, pause=0.3)
+    return scan(via.sdk, target)
+
+
+def scan(database: millrace.Database, name: str) -> Result:
+    table = database.table(name, create=False)
+    return [value for _, value in database.run(lambda transaction: transaction.scan(table))]
+
+
+def pull_api(subject: Subject, replica: Replica, options: Json) -> Json:
+    """Returns the last response."""
+    responses = subject.via.api().lines("pull", {"streams": [subject.name], **options})
+    expect(responses[-1]["done"], "the pull was interrupted")
+    replica.apply_api(responses)
+    return responses[-1]
+
+
+def consume(subject: Subject, replica: Replica, offset: int) -> Result:
+    """As any consumer of a compacted topic: a key has its last value, and null deletes it."""
+    with closing(subject.via.kafka(subject.name).consumer(KAFKA_SETTINGS)) as consumer:
+        # Otherwise librdkafka waits for its next metadata refresh.
+        consumer.list_topics(subject.name, HANG_SECONDS)
+        consumer.assign([TopicPartition(subject.name, 0, offset)])
+        while True:
+            message: Any = consumer.poll(HANG_SECONDS)
+            expect(message is not None, "timed out before the end of the topic")
+            if message.error():
+                break
+            if message.key() is not None:
+                op = "delete" if message.value() is None else "put"
+                replica.apply(op, message.key().decode(), (message.value() or b"").decode(), {})
+        expect(message.error().code() == KafkaError._PARTITION_EOF, str(message.error()))
+        if replica.position:
+            consumer.commit(offsets=[TopicPartition(subject.name, 0, message.offset())], asynchronous=False)
+    return replica.rows.values()

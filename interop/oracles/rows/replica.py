@@ -1,0 +1,45 @@
+"""A consumer's copy of a table, which it keeps by the manual's rules for records."""
+
+import json
+from collections.abc import Iterable, Mapping
+
+import millrace
+
+from interop.api.curl import Json
+
+
+class Replica:
+    def __init__(self) -> None:
+        self.rows: dict[str, str] = {}
+        # Where its reader resumes: a version, a token, or the name of a cursor, group or job.
+        self.position = ""
+
+    def apply_sdk(self, records: Iterable[millrace.Record]) -> None:
+        for record in records:
+            headers = {name.decode(): value.decode(errors="replace") for name, value in record.headers}
+            self.apply(record.op, record.key.decode(), record.value.decode(), headers)
+
+    def apply_cli(self, records: Iterable[Json]) -> None:
+        for record in records:
+            headers = dict(record.get("headers", []))
+            self.apply(record["op"], record.get("key", ""), record.get("value", ""), headers)
+
+    def apply_api(self, responses: Iterable[Json]) -> None:
+        for response in responses:
+            if response.get("deleted_streams"):
+                self.rows.clear()
+            for record in response["records"]:
+                headers = {header["name"]: header.get("value") for header in record["headers"]}
+                op = record["op"].lower().removeprefix("op_")
+                self.apply(op, record.get("key", ""), record.get("value", ""), headers)
+
+    def apply(self, op: str, key: str, value: str, headers: Mapping[str, object]) -> None:
+        if op == "delete":
+            self.rows.pop(key, None)
+        elif op == "put" and headers.get("partial") == "columns":
+            previous = self.rows.get(key, "{}")
+            self.rows[key] = json.dumps(json.loads(previous) | json.loads(value))
+        elif op == "put":
+            self.rows[key] = value
+        elif op == "truncate" or headers.get("action") == "T":
+            self.rows.clear()

@@ -1,0 +1,87 @@
+"""Runs the trials of each seed side by side on one cluster, with the events that affect them all."""
+
+from collections import Counter
+from copy import deepcopy
+
+from interop.harness import Context, Failure, expect
+from interop.oracles.bugs import RowsBug
+from interop.oracles.rows.events import EVENTS, Event, events_of
+from interop.oracles.rows.expected_failures import EXPECTED_FAILURES
+from interop.oracles.rows.interfaces import Interfaces
+from interop.oracles.rows.subject import Kind, Subject
+from interop.oracles.rows.threads import concurrently
+from interop.oracles.rows.trial import Trial
+from interop.oracles.rows.writers import writers_of
+
+SHORT_KINDS = (Kind.UNTYPED_TABLE, Kind.SQL_TABLE, Kind.KEYLESS_TABLE)
+LONG_SEEDS = 2
+
+
+def run(parent: Context, bug: RowsBug | None) -> str:
+    is_long = not (parent.short or bug)
+    first = parent.options.rows_seed
+    trials: list[Trial] = []
+    for seed in range(first, first + (LONG_SEEDS if is_long else 1)):
+        with Context(parent.subdirectory(f"seed-{seed}"), parent.options) as context:
+            via = Interfaces(context, bug, has_postgres=is_long, has_flink=is_long and seed % 2 == 0)
+            try:
+                trials += run_seed(via, seed, is_long)
+            except Failure as failure:
+                raise type(failure)(f"seed {seed}: {failure}") from None
+
+    seen = {failure for trial in trials for checker in trial.checkers.values() for failure in checker.seen}
+    untested = [f"{failure.event} x {failure.reader}" for failure in EXPECTED_FAILURES if failure not in seen]
+    expect(not (is_long and untested), f"these expected failures were not tested: {untested}")
+    counts = Counter(outcome for trial in trials for outcome in trial.outcomes)
+    events = sum(len(trial.events) for trial in trials)
+    writers = {write for trial in trials for write in writers_of(trial.subject)}
+    readers = {read for trial in trials for read in trial.checkers}
+    return (
+        f"{events} events, {len(writers)} writers, {len(readers)} readers; "
+        f"{counts['equal']:,} reads equal the model ({counts['reset']} after a reset), "
+        f"{counts['excused']} differ by {len(seen)} expected failures"
+    )
+
+
+def run_seed(via: Interfaces, seed: int, is_long: bool) -> list[Trial]:
+    trials = [Trial(Subject(via, kind, seed)) for kind in (Kind if is_long else SHORT_KINDS)]
+    events = {trial: events_of(trial.subject) for trial in trials}
+    if not is_long:
+        keep_each_once(list(events.values()))
+    concurrently(trials, lambda trial: trial.step("create"))
+    concurrently(trials, lambda trial: trial.run(events[trial][::2]))
+    kill_leader(via, trials)
+    concurrently(trials, lambda trial: trial.run(events[trial][1::2]))
+    # Last, because it leaves one node. A captured table would need a new snapshot.
+    restore(via, [trial for trial in trials if not trial.subject.is_captured])
+    return trials
+
+
+def keep_each_once(schedules: list[list[Event]]) -> None:
+    """Leaves each event to the shortest schedule that has it, so that the trials end together."""
+    for event in EVENTS:
+        for schedule in sorted((each for each in schedules if event in each), key=len)[1:]:
+            schedule.remove(event)
+
+
+def kill_leader(via: Interfaces, trials: list[Trial]) -> None:
+    via.cluster.wait_until_replicated()
+    leader = via.cluster.leader()
+    via.cluster.kill(leader)
+    via.cluster.restart(leader)
+    via.cluster.wait_until_replicated()
+    concurrently(trials, lambda trial: trial.step("kill_leader"))
+
+
+def restore(via: Interfaces, trials: list[Trial]) -> None:
+    """Loses writes that every reader and cache has seen."""
+    backup = via.context.directory / "backup"
+    via.cluster.cli("backup", backup)
+    models = {trial.subject: deepcopy(trial.subject.model) for trial in trials}
+    concurrently(trials, lambda trial: trial.step("backup"))
+    via.restore(backup)
+
+    def roll_back(subject: Subject) -> None:
+        subject.model = models[subject]
+
+    concurrently(trials, lambda trial: trial.step("restore", roll_back))

@@ -1,0 +1,21 @@
+"""Runs writers, readers or trials side by side."""
+
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from interop.harness import Failure
+
+T = TypeVar("T")
+
+
+def concurrently(items: Collection[T], action: Callable[[T], object]) -> None:
+    """Waits for all, and reports the failures of all: which readers differ is the first clue."""
+    with ThreadPoolExecutor(len(items)) as pool:
+        tasks = [pool.submit(action, item) for item in items]
+    errors = [error for task in tasks if (error := task.exception())]
+    for error in errors:
+        if not isinstance(error, Failure):
+            raise error
+    if errors:
+        raise type(errors[0])("\n".join(map(str, errors)))

@@ -1,0 +1,91 @@
+"""Takes one subject through its events, and compares all its readers with the model after each."""
+
+from collections.abc import Iterable
+from typing import Literal
+
+from interop.harness import Failure
+from interop.oracles.bugs import WrongResult
+from interop.oracles.rows.checker import Checker, Step
+from interop.oracles.rows.events import Event
+from interop.oracles.rows.expected_failures import EXPECTED_FAILURES
+from interop.oracles.rows.interfaces import ERRORS
+from interop.oracles.rows.model import Difference, canonical
+from interop.oracles.rows.readers import Reader, readers_of
+from interop.oracles.rows.replica import Replica
+from interop.oracles.rows.subject import Subject
+from interop.oracles.rows.threads import concurrently
+from interop.oracles.rows.writers import write_through_all
+
+REPLACING_EVENTS = ("recreate", "add_primary_key")
+# After these events only, a reader that resumes may get one of these errors. It then starts again.
+RESETTING_EVENTS = (*REPLACING_EVENTS, "restore")
+RESET_ERRORS = (
+    "unknown_stream",
+    "abandoned_version",
+    # librdkafka: the group's offset is gone.
+    "_AUTO_OFFSET_RESET",
+    # Flink's source and sink.
+    "were deleted",
+    "was deleted and created again",
+    "has the progress",
+)
+
+
+class Trial:
+    def __init__(self, subject: Subject) -> None:
+        self.subject = subject
+        self.checkers = {read: Checker(read.__name__, EXPECTED_FAILURES) for read in readers_of(subject)}
+        self.replicas: dict[Reader, Replica] = {}
+        self.events: list[str] = []
+        self.outcomes: list[Literal["equal", "excused", "reset"]] = []
+
+    def run(self, events: Iterable[Event]) -> None:
+        for event in events:
+            self.step(event.__name__, event)
+
+    def step(self, name: str, event: Event = lambda _: None) -> None:
+        """One event between two comparisons, so that a difference has one cause."""
+        self.events.append(name)
+        where = f"{self.subject.kind} after {', '.join(self.events)}"
+        before = self.subject.model.rows()
+        try:
+            event(self.subject)
+            step = Step(name, before, self.subject.model.rows())
+            write_through_all(self.subject)
+        except ERRORS as error:
+            raise Failure(f"{where}: {error}") from None
+
+        def compare(read: Reader) -> None:
+            try:
+                self._compare(read, step)
+            except WrongResult as result:
+                raise WrongResult(f"{name} x {read.__name__} ({where}): {result}") from None
+
+        concurrently(self.checkers, compare)
+
+    def _compare(self, read: Reader, step: Step) -> None:
+        checker = self.checkers[read]
+        may_reset = read in self.replicas and step.event in RESETTING_EVENTS
+        if step.event in REPLACING_EVENTS:
+            checker.excused.clear()
+        difference = self._read(read)
+        if may_reset and any(error in difference.error for error in RESET_ERRORS):
+            self.outcomes.append("reset")
+            difference = self._read(read)
+        checker.check(difference, step)
+        self.outcomes.append("excused" if difference else "equal")
+        if may_reset and step.event in checker.failures:
+            # Only its old replica is wrong, so a new one needs no excuse.
+            checker.excused.pop()
+            self.replicas.pop(read, None)
+            checker.check(self._read(read))
+
+    def _read(self, read: Reader) -> Difference:
+        replica = self.replicas.pop(read, Replica())
+        try:
+            rows = canonical(read(self.subject, replica))
+        except ERRORS as error:
+            return Difference(error=repr(error))
+        if replica.position:
+            self.replicas[read] = replica
+        return Difference.between(rows, self.subject.model.rows())
