@@ -63,6 +63,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use common::catalog::Fork;
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
@@ -462,11 +463,15 @@ impl Session {
         self.ready.insert(Item::Find);
         self.reroute(cx);
         if self.cluster.is_disconnected() {
-            // The cluster may come back restored, without commits that this session has read.
-            self.recheck_positions();
-            self.recheck_catalog();
-            self.forget_ledger(cx);
+            self.recheck_history(cx);
         }
+    }
+
+    /// The cluster may have been restored, without commits that this session has read.
+    fn recheck_history(&mut self, cx: &mut Cx<'_>) {
+        self.recheck_positions();
+        self.recheck_catalog();
+        self.forget_ledger(cx);
     }
 
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
@@ -497,6 +502,8 @@ impl Session {
         let is_answer = number != RequestId::ZERO && self.asks(number);
         let answer = is_answer.then(|| Message::from(view.clone()));
         let recovery_version = view.recovery_version;
+        let previous = self.cluster.view().filter(|old| old.epoch > Epoch::ZERO);
+        let known = previous.map(|old| old.recovery_version.max(self.seen));
         match self.cluster.learn(view) {
             Learned::Nothing => {}
             Learned::Change => self.reroute(cx),
@@ -513,6 +520,12 @@ impl Session {
                 }
                 self.repeat_read_versions(cx);
                 self.reroute(cx);
+                // Connections to lost hosts can outlast a restore, which skips about twice as many versions.
+                if known
+                    .is_some_and(|known| recovery_version > known.plus(Fork::VERSION_MARGIN / 2))
+                {
+                    self.recheck_history(cx);
+                }
             }
         }
         if let Some(answer) = answer {

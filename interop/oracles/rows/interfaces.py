@@ -3,7 +3,6 @@
 import json
 from collections.abc import Mapping
 from itertools import count
-from pathlib import Path
 from threading import Lock
 from typing import Any
 from uuid import uuid4
@@ -42,17 +41,9 @@ class Interfaces:
         self.flink_lock = Lock()
         self.cluster = Millrace(context, 3, api=True, http=True, options=NODE_OPTIONS)
         self.frontend = Frontend(context, self.cluster, "--timeout-seconds", HANG_SECONDS)
-        self.cached_sdk = sdk.connect(context, self.cluster, HANG_SECONDS, caches_tables=True)
+        self.sdk = sdk.connect(context, self.cluster, HANG_SECONDS, caches_tables=True)
         self.uncached_sdk = sdk.connect(context, self.cluster, HANG_SECONDS, caches_tables=False)
-        self.sdk = self.cached_sdk
         self.calls = count()
-
-    def restore(self, backup: Path) -> None:
-        """Scans keep their connections. The SDK's consumers restart, as the manual asks."""
-        self.cluster.restore(backup)
-        # A known bug, too rare here for an expected failure: a connection that reaches the restored node
-        # before it has lost all the others fails its next call on a cursor with `corrupt`.
-        self.sdk = sdk.connect(self.context, self.cluster, HANG_SECONDS, caches_tables=True)
 
     def api(self) -> Curl:
         """Each call starts at another node."""

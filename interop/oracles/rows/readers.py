@@ -52,7 +52,7 @@ def sql_select(subject: Subject, _: Replica) -> Result:
 
 @reader(lambda subject: subject.is_table)
 def sdk_scan(subject: Subject, _: Replica) -> Result:
-    return scan(subject.via.cached_sdk, subject.name)
+    return scan(subject.via.sdk, subject.name)
 
 
 @reader(lambda subject: subject.is_table)

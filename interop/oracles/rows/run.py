@@ -79,7 +79,7 @@ def restore(via: Interfaces, trials: list[Trial]) -> None:
     via.cluster.cli("backup", backup)
     models = {trial.subject: deepcopy(trial.subject.model) for trial in trials}
     concurrently(trials, lambda trial: trial.step("backup"))
-    via.restore(backup)
+    via.cluster.restore(backup)
 
     def roll_back(subject: Subject) -> None:
         subject.model = models[subject]

@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use common::catalog::StreamDefinition;
+use common::catalog::{Fork, StreamDefinition};
 use common::message::{
     ClusterView, CommitKind, CommitOutcome, CommitReply, CommitRequest, Described, FoundId,
     FoundSection, IdFound, Locate, Located, Message, Place, Pull, Pulled, PulledBlock,
@@ -303,6 +303,16 @@ impl Fake {
                 self.reply(peer(node).endpoint(Role::Node), self.client_at(node), view);
             }
         }
+    }
+
+    /// Loses the commits after `version`. The connections stay open.
+    pub(super) fn restore(&mut self, version: Version) {
+        self.log.retain(|entry| entry.version <= version);
+        self.version = version.plus(Fork::VERSION_MARGIN);
+        self.recover();
+        let view = self.view(RequestId::ZERO);
+        self.reply(peer(NodeId(1)).endpoint(Role::Node), self.client_at(NodeId(1)), view);
+        self.deliver_all();
     }
 
     fn client_at(&self, node: NodeId) -> Endpoint {

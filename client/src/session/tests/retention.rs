@@ -250,3 +250,13 @@ fn measured_retention_is_the_same_under_any_wall_clock() {
         assert_eq!(pass(&mut fake, 4, 70), (old, 1));
     }
 }
+
+#[test]
+fn a_restore_is_noticed_while_connections_stay_open() {
+    let mut fake = Fake::connected(1);
+    let restored = write(&mut fake, 1);
+    cursor(create(&mut fake, 2, new("lost", CursorStart::Oldest)));
+    cursor(advance(&mut fake, 3, "lost", restored));
+    fake.restore(restored);
+    assert_eq!(advance(&mut fake, 4, "lost", restored).unwrap_err().code(), Code::UnknownCursor);
+}
