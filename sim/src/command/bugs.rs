@@ -96,6 +96,7 @@ pub(super) fn find_bugs(args: &BugsArgs) -> Result<ExitCode, String> {
     if !cfg!(feature = "plants") {
         return run_with_bugs();
     }
+    args.only.iter().try_for_each(|id| bug_named(Some(id)).map(drop))?;
     let wanted: Vec<Bug> = all_bugs()
         .filter(|bug| args.only.is_empty() || args.only.iter().any(|id| id == bug.id))
         .collect();
