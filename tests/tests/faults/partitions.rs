@@ -30,7 +30,7 @@ fn three_patterns_among_three_nodes() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes minutes; run by scripts/faults"]
 fn every_pattern_among_three_nodes() {
     let links = links(3);
     in_testbed(3, async |testbed| {
@@ -50,7 +50,7 @@ fn every_pattern_among_three_nodes() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes minutes; run by scripts/faults"]
 fn a_sample_of_patterns_among_five_nodes() {
     let mut prng = Prng::new(5);
     in_testbed(5, async |testbed| {

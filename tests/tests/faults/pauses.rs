@@ -39,7 +39,7 @@ fn a_log_server_with_a_slow_or_hung_disk_is_left_out_and_returns() {
 }
 
 #[test]
-#[ignore = "a benchmark"]
+#[ignore = "a benchmark; run by scripts/faults"]
 fn after_kills_and_disk_faults() {
     in_testbed(3, async |testbed| {
         let site = testbed.start(3, OPTIONS).await;
@@ -89,7 +89,7 @@ fn after_kills_and_disk_faults() {
 }
 
 #[test]
-#[ignore = "takes ten minutes"]
+#[ignore = "takes ten minutes; run by scripts/faults"]
 fn a_saturated_cluster_keeps_its_epoch() {
     in_testbed(3, async |testbed| {
         let site = testbed.start(3, &[]).await;

@@ -2,5 +2,6 @@
 #![expect(clippy::unwrap_used, reason = "whatever goes wrong fails the test")]
 
 mod layers;
+mod levels;
 mod tidy;
 mod words;
