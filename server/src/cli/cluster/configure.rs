@@ -15,6 +15,7 @@ use super::node_id;
 use super::survey::{Survey, change_text};
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::leader_call::call_leader;
 use crate::cli::output::{Output, complain};
 
 /// How long the command waits for a leader's report of what it has recorded.
@@ -70,7 +71,7 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
         let wanted = args.wanted();
         if wanted != Reconfiguration::default() {
             let client = args.connect.open().await?;
-            client.configure(wanted).await?;
+            call_leader(&client, async || client.configure(wanted.clone()).await).await?;
             client.close().await;
         }
         let seen = wait_for_report(args, output).await?;
