@@ -519,6 +519,7 @@ impl Session {
                     self.handle_lost(cx, key.into_iter().collect());
                 }
                 self.repeat_read_versions(cx);
+                self.extend_leader_requests(cx);
                 self.reroute(cx);
                 // Connections to lost hosts can outlast a restore, which skips about twice as many versions.
                 if known

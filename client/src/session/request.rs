@@ -34,6 +34,8 @@ const REPEATED_PULL_BYTES_MAX: u64 = 4 << 10;
 const ELSEWHERE_WAIT: Duration = Duration::from_millis(5);
 /// Another proxy is asked for a read version after `client_timeout_ms` divided by this.
 const PROXY_SILENCE_DIVISOR: u32 = 4;
+/// Draining the leader takes so many recoveries.
+const EXTENSIONS_MAX: u32 = 4;
 /// A lookup or a trim gives up after so many replies of damaged replicas.
 pub(super) const DAMAGED_REPLIES_MAX: u32 = 8;
 
@@ -67,6 +69,7 @@ impl Session {
                 damage_count: 0,
                 refusals: Vec::new(),
                 timeouts: 0,
+                extension_count: 0,
                 is_announced: false,
                 deadline,
             },
@@ -151,11 +154,12 @@ impl Session {
                 holders.get(place).copied()
             }
             Ask::Rows(read) => {
-                if let Some(refusal) = self.unserved(request, read.table) {
+                let servers = self.cluster.table_servers(read.table);
+                if let Some(refusal) = self.unserved(request, read.table, &servers) {
                     self.deliver(cx, key, Reply::Refused(refusal));
                     return true;
                 }
-                request.pick_server(&self.cluster.table_servers(read.table))
+                request.pick_server(&servers)
             }
             Ask::Catalog(_) | Ask::Ledger(_) => {
                 let is_new = match &request.ask {
@@ -189,8 +193,12 @@ impl Session {
     }
 
     /// Why no node serves a read of rows. `None` while one may, even if it is not connected yet.
-    fn unserved(&self, request: &Request, table: StreamId) -> Option<Refusal> {
-        let servers = self.cluster.table_servers(table);
+    fn unserved(
+        &self,
+        request: &Request,
+        table: StreamId,
+        servers: &[Endpoint],
+    ) -> Option<Refusal> {
         let connected_count = self.cluster.holders(table).len();
         if servers.is_empty() && connected_count > 0 {
             return Some(Refusal::new(Code::Unsupported, "the nodes' release serves no tables"));
@@ -198,7 +206,7 @@ impl Session {
         let (_, refusal) = request.refusals.last()?;
         let has_all =
             servers.len() == TABLE_SERVERS || connected_count == self.cluster.holder_count(table);
-        (has_all && request.pick_server(&servers).is_none()).then(|| refusal.clone())
+        (has_all && request.pick_server(servers).is_none()).then(|| refusal.clone())
     }
 
     fn send_request(&mut self, cx: &mut Cx<'_>, key: Key, target: Endpoint) {
@@ -279,6 +287,17 @@ impl Session {
         }
     }
 
+    /// Only a serving leader confirms a change, and the recoveries that it causes can outlast one timeout.
+    pub(super) fn extend_leader_requests(&mut self, cx: &Cx<'_>) {
+        let deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
+        for request in self.requests.values_mut() {
+            if request.ask.is_for_leader() && request.extension_count < EXTENSIONS_MAX {
+                request.extension_count += 1;
+                request.deadline = Some(deadline);
+            }
+        }
+    }
+
     /// Retries at another target after `wait`. A request with a fixed target returns to its owner instead.
     fn retarget(&mut self, cx: &mut Cx<'_>, key: Key, wait: Duration, is_suspect: bool) {
         let request = self.requests.get_mut(&key).expect("the caller has looked it up");
@@ -337,7 +356,7 @@ impl Session {
         if !(passes || (lacks_ids && request.damage_count < DAMAGED_REPLIES_MAX)) {
             return self.deliver(cx, key, Reply::Refused(refusal));
         }
-        if matches!(request.ask, Ask::ChangeMember { .. } | Ask::Configure(_) | Ask::Join(_)) {
+        if request.ask.is_for_leader() {
             if refusal.code() == Code::NotHere {
                 return self.retarget(cx, key, ELSEWHERE_WAIT, false);
             }

@@ -23,7 +23,6 @@ use millrace_host::member::{Card, Member, MemberLock, Standing};
 
 use super::connect::is_development;
 use super::exit::{Exit, Failure};
-use super::leader_call::call_leader;
 use super::output::Output;
 use crate::definition::Definition;
 use crate::host::Place;
@@ -204,7 +203,7 @@ async fn ask(
         check_cluster_id(id, &view)?;
         check_not_forgotten(node, &view)?;
     }
-    let node = call_leader(&client, async || client.join(card.clone()).await).await?;
+    let node = client.join(card).await?;
     let mut view = client.cluster().await?;
     for _ in 0..VIEWS_MAX {
         // A node that does not serve yet does not know who plays which role.

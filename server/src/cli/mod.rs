@@ -13,7 +13,6 @@ mod ingest;
 mod inspect;
 mod join;
 mod kafka;
-mod leader_call;
 mod lines;
 mod logging;
 mod loss;

@@ -87,6 +87,10 @@ impl Ask {
         }
     }
 
+    pub(super) const fn is_for_leader(&self) -> bool {
+        matches!(self, Self::ChangeMember { .. } | Self::Configure(_) | Self::Join(_))
+    }
+
     /// Whether any node can serve it.
     pub(super) const fn is_lookup(&self) -> bool {
         matches!(self, Self::Catalog(_) | Self::Ledger(_))
@@ -174,6 +178,8 @@ pub(in crate::session) struct Request {
     pub(super) refusals: Vec<(NodeId, Refusal)>,
     /// How many times a target did not respond in time.
     pub(super) timeouts: u32,
+    /// How many times a new epoch has moved the deadline.
+    pub(super) extension_count: u32,
     /// Whether a large response has been announced. Then it arrives, a refusal arrives, or the connection
     /// ends. A retransmission would only make a slow link slower.
     pub(super) is_announced: bool,

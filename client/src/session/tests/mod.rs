@@ -2,6 +2,7 @@
 
 mod costs;
 mod fake;
+mod leader;
 mod pulls;
 mod random;
 mod retention;

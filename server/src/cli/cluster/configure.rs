@@ -15,7 +15,6 @@ use super::node_id;
 use super::survey::{Survey, change_text};
 use crate::cli::connect::{ConnectArgs, block_on};
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::leader_call::call_leader;
 use crate::cli::output::{Output, complain};
 
 /// How long the command waits for a leader's report of what it has recorded.
@@ -71,7 +70,7 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
         let wanted = args.wanted();
         if wanted != Reconfiguration::default() {
             let client = args.connect.open().await?;
-            call_leader(&client, async || client.configure(wanted.clone()).await).await?;
+            client.configure(wanted).await?;
             client.close().await;
         }
         let seen = wait_for_report(args, output).await?;

@@ -16,7 +16,6 @@ use super::survey::Survey;
 use super::{MemberArgs, risks};
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::leader_call::call_leader;
 use crate::cli::output::{Output, complain};
 
 /// Between two looks at the cluster.
@@ -37,7 +36,7 @@ pub(super) fn change(args: &MemberArgs, change: MemberChange, output: Output) ->
                 risks::of_leaving(&plan, &leader, level, &seen.reachable(), &node.to_string())
             }
         };
-        call_leader(&client, async || client.change_member(node, change).await).await?;
+        client.change_member(node, change).await?;
         client.close().await;
         warnings.iter().for_each(|warning| complain(&format!("millrace: warning: {warning}")));
         let mut seats = Vec::new();
