@@ -41,7 +41,9 @@ use common::{Code, Incarnation, InjectedBugs, Mark, NodeId, Peer, Prng, RequestI
 
 pub use self::archive_mode::run_archive;
 pub use self::async_clients::run_tables;
-use self::bad_disks::{BEYOND_PROMISE, BadDisks};
+#[doc(hidden)]
+pub use self::bad_disks::BEYOND_PROMISE;
+use self::bad_disks::BadDisks;
 #[cfg(feature = "kafka")]
 pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;

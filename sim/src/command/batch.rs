@@ -9,10 +9,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Args;
 use serde::Serialize;
 use sim::random::Randomness;
-use sim::run::{Options, Outcome, run, run_config};
+use sim::run::{BEYOND_PROMISE, Options, Outcome, run, run_config};
 use sim::swarm::{Config, FaultRates};
 
-use super::coverage::{self, BEYOND_PROMISE};
+use super::coverage;
 use super::{FAILED, Mode, ModeArgs, Output, commit, run_placed, say};
 
 /// Failures that are printed in full, at most.
@@ -102,13 +102,33 @@ struct Summary {
     required_hit_by: Vec<u64>,
 }
 
+/// Which seeds to run, and how.
+struct Batch<'a> {
+    /// The end is excluded.
+    seeds: (u64, u64),
+    jobs: u64,
+    output: Output,
+    mode: Mode,
+    options: Options,
+    with: &'a [String],
+    required: &'a [String],
+    deadline: Option<Instant>,
+    twice: bool,
+}
+
 pub(super) fn run_seeds(args: &RunArgs) -> ExitCode {
     let deadline = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
     let options = Options { without_damage: !args.damage, ..Options::default() };
-    let how = (Mode::new(args.clients), args.twice, args.output);
-    let summary =
-        run_all(args.seeds, (&args.with, &args.require), deadline, args.jobs, &options, how);
-    report(&summary, args.output)
+    let batch = Batch {
+        mode: Mode::new(args.clients),
+        options,
+        with: &args.with,
+        required: &args.require,
+        deadline,
+        twice: args.twice,
+        ..Batch::native(args.seeds, args.jobs, args.output)
+    };
+    report(&run_all(&batch), args.output)
 }
 
 pub(super) fn soak(args: &SoakArgs) -> ExitCode {
@@ -118,19 +138,26 @@ pub(super) fn soak(args: &SoakArgs) -> ExitCode {
         say(&format!("seeds from {from}, {} minutes, commit {}", args.minutes, commit()));
     }
     let deadline = Instant::now() + Duration::from_secs(60 * args.minutes);
-    let (options, how) = (Options::default(), (Mode::Native, true, args.output));
-    let summary = run_all((from, u64::MAX), (&[], &[]), Some(deadline), args.jobs, &options, how);
-    report(&summary, args.output)
+    let batch = Batch {
+        deadline: Some(deadline),
+        twice: true,
+        ..Batch::native((from, u64::MAX), args.jobs, args.output)
+    };
+    report(&run_all(&batch), args.output)
 }
 
-fn run_all(
-    (from, to): (u64, u64),
-    (with, required): (&[String], &[String]),
-    deadline: Option<Instant>,
-    jobs: u64,
-    options: &Options,
-    (mode, twice, output): (Mode, bool, Output),
-) -> Summary {
+fn run_all(batch: &Batch<'_>) -> Summary {
+    let Batch {
+        seeds: (from, to),
+        jobs,
+        output,
+        mode,
+        ref options,
+        with,
+        required,
+        deadline,
+        twice,
+    } = *batch;
     let next = AtomicU64::new(from);
     let summary = Mutex::new(Summary { required: required.to_vec(), ..Summary::default() });
     let cpu_before = cpu_seconds();
@@ -217,8 +244,7 @@ fn report(summary: &Summary, output: Output) -> ExitCode {
 }
 
 pub(super) fn count_marks(seeds: (u64, u64), jobs: u64) -> BTreeMap<&'static str, u64> {
-    run_all(seeds, (&[], &[]), None, jobs, &Options::default(), (Mode::Native, false, Output::Json))
-        .marks
+    run_all(&Batch::native(seeds, jobs, Output::Json)).marks
 }
 
 /// The figure to compare with other simulators: five nodes, 20 clients, faults as ever.
@@ -272,6 +298,22 @@ fn run_checked(mode: Mode, seed: u64, options: &Options, twice: bool) -> Outcome
         }
     }
     outcome
+}
+
+impl Batch<'_> {
+    fn native(seeds: (u64, u64), jobs: u64, output: Output) -> Self {
+        Self {
+            seeds,
+            jobs,
+            output,
+            mode: Mode::Native,
+            options: Options::default(),
+            with: &[],
+            required: &[],
+            deadline: None,
+            twice: false,
+        }
+    }
 }
 
 impl Summary {

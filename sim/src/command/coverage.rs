@@ -86,8 +86,6 @@ const OPERATIONS_COUNTS: [&str; 10] = [
     "operations.joined_leader_lost",
     "operations.lost_while_impaired",
 ];
-/// The count of a run that has ended before its final checks.
-pub(super) const BEYOND_PROMISE: &str = "beyond_promise";
 /// One run in so many may be beyond the promise, and `BEYOND_PROMISE_MARGIN` more by chance.
 const SEEDS_PER_BEYOND_PROMISE: u64 = 100;
 const BEYOND_PROMISE_MARGIN: u64 = 2;

@@ -24,7 +24,7 @@ use crate::oracle::{Violation, violated};
 use crate::world::Happened;
 
 /// Ends a run without failing it; counted with the faults.
-pub(super) const BEYOND_PROMISE: &str = "beyond_promise";
+pub const BEYOND_PROMISE: &str = "beyond_promise";
 
 #[derive(Debug, Default)]
 pub(super) struct BadDisks {
