@@ -307,6 +307,13 @@ knobs! {
 }
 
 impl Knobs {
+    /// `min_replicas`, if the cluster file sets it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn given_min_replicas(&self) -> Option<u8> {
+        u8::try_from(self.min_replicas).ok().filter(|minimum| *minimum > 0)
+    }
+
     /// A set for tests and simulations: small files, short waits.
     #[must_use]
     pub fn small() -> Self {

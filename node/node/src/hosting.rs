@@ -80,10 +80,9 @@ impl Node {
         }
         let message = match &self.identity {
             Some(identity) if from.role == Role::Leader => {
-                view.seats = SlotMap::new();
                 NodeView { view, profile: identity.profile(self.peer.node) }.into()
             }
-            _ => view.into(),
+            _ => ClusterView { seats: self.client_slots(), ..view }.into(),
         };
         self.send_as_node(s, from, epoch, message);
     }
@@ -148,15 +147,19 @@ impl Node {
             view.log_servers.clone_from(&hosted.plan.log_servers);
             view.absent.clone_from(&hosted.plan.absent);
             view.replication = hosted.plan.replication;
-            view.seats = hosted.plan.seats.for_clients();
-        } else if let Some(seats) = self.identity.as_ref().and_then(Identity::for_clients) {
-            view.seats = seats;
         }
         view
     }
 
+    fn client_slots(&self) -> SlotMap {
+        match self.hosted.as_ref().filter(|hosted| hosted.is_serving) {
+            Some(hosted) => hosted.plan.seats.for_clients(),
+            None => self.identity.as_ref().and_then(Identity::for_clients).unwrap_or_default(),
+        }
+    }
+
     fn tell_watchers(&mut self, s: &mut Context<'_>) {
-        let mut view = self.view(RequestId::ZERO);
+        let mut view = ClusterView { seats: self.client_slots(), ..self.view(RequestId::ZERO) };
         // A node that joined after the client connected may have a role.
         if !self.joined.nodes().is_empty() {
             view.addresses = self.known_addresses();

@@ -87,11 +87,6 @@ impl Leader {
     }
 }
 
-/// `min_replicas` of the cluster file.
-pub(super) fn file_minimum(cx: &Cx<'_>) -> Option<u8> {
-    u8::try_from(cx.knobs.min_replicas).ok().filter(|minimum| *minimum > 0)
-}
-
 /// Records the cluster file's `min_replicas` if the register has none. Earlier releases could not read
 /// the register afterwards, so this waits until no node can be running one.
 pub(super) fn adopt_minimum(
@@ -110,6 +105,8 @@ pub(super) fn adopt_minimum(
     let has_old_node = !cluster.configuration().has(Feature::MinReplicas)
         && health.connectivity().links().any(may_be_old);
     if membership.seats.configuration().min_replicas.is_none() && !has_old_node {
-        membership.seats.reconfigure(|configuration| configuration.min_replicas = file_minimum(cx));
+        membership.seats.reconfigure(|configuration| {
+            configuration.min_replicas = cx.knobs.given_min_replicas()
+        });
     }
 }

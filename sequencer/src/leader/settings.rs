@@ -7,7 +7,6 @@ use common::placement::Placement;
 use common::{Cx, NodeId, Note};
 
 use super::cluster::Cluster;
-use super::minimum::file_minimum;
 use super::{Leader, MoveProgress, Phase, list};
 
 /// A change of placement that is in progress.
@@ -111,7 +110,7 @@ fn file_warnings(cx: &Cx<'_>, cluster: &Cluster, wanted: &Placement) -> Vec<Stri
         (
             "min_replicas",
             cx.knobs.min_replicas as usize,
-            file_minimum(cx).and(configuration.min_replicas),
+            cx.knobs.given_min_replicas().and(configuration.min_replicas),
         ),
     ];
     let mut warnings = Vec::new();

@@ -8,7 +8,6 @@ use common::{Code, Cx, NodeId, Refusal};
 
 use super::Cluster;
 use crate::leader::list;
-use crate::leader::minimum::file_minimum;
 
 impl Cluster {
     /// The slots and the configuration that the next claim writes for `wanted`.
@@ -233,7 +232,7 @@ impl Cluster {
         let counts = topology.role_counts().map(|count| count as u64);
         let nodes = topology.log_servers.iter().map(|node| node.0);
         let values = [u64::from(topology.replication)].into_iter().chain(counts).chain(nodes);
-        let values = values.chain(file_minimum(cx).map(u64::from));
+        let values = values.chain(cx.knobs.given_min_replicas().map(u64::from));
         crc32c::crc32c(&values.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
     }
 }

@@ -171,7 +171,7 @@ pub(super) fn adopt(args: &AdoptArgs, output: Output) -> Result<Exit> {
 fn read(path: &Path, options: &mut Options) -> Result<Definition, Failure> {
     let mut knobs = Knobs::default();
     let definition = Definition::read_with_knobs(path, &mut knobs).map_err(usage)?;
-    options.min_replicas = u8::try_from(knobs.min_replicas).ok().filter(|minimum| *minimum > 0);
+    options.min_replicas = knobs.given_min_replicas();
     Ok(definition)
 }
 
