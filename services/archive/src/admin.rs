@@ -5,11 +5,12 @@ use std::rc::Rc;
 use common::archive::ArchiveId;
 use common::{Version, WallTime};
 
-use crate::format::index::{ObjectRow, Span};
+use crate::format::home::Home;
+use crate::format::index::Span;
 use crate::format::manifest::Manifest;
+use crate::format::object::ObjectRow;
 use crate::index::{Index, Query};
 use crate::location::Location;
-use crate::members::Home;
 use crate::read::{Checked, Ranges};
 use crate::snapshot::Snapshot;
 use crate::write::{Writer, rewrite};
@@ -31,7 +32,7 @@ pub async fn move_archive(old: &Reader, new: &Reader, runtime: &Rc<dyn Runtime>)
         && let Ok(successor) = old.bucket().open(&earlier.manifest.moved_to)
         && Reader::new(successor, 0).newest_number().await? > 0
     {
-        earlier.manifest.check_not_moved(&old.bucket().location())?;
+        old.check_not_moved(&earlier.manifest)?;
     }
     check_movable(old, &earlier, runtime.wall()).await?;
     let mut next = amend(old, runtime, |manifest| manifest.moved_to.clone_from(&moved_to)).await?;
@@ -125,7 +126,7 @@ pub(crate) async fn create_successor(
                 next.index.push(&writer.reader, span).await?;
             }
         }
-        next.index.store_children(&writer).await?;
+        writer.store_children(&mut next.index).await?;
         query.after = last.through();
     }
     writer.commit(next).await

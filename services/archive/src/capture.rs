@@ -14,6 +14,8 @@ use common::message::{Place, StreamState};
 use common::{Code, Epoch, Offset, StreamId, Version};
 use futures_util::future::try_join_all;
 
+use crate::Error;
+
 const LOOKUPS_MAX: usize = 32;
 
 type Result<T> = core::result::Result<T, CaptureError>;
@@ -346,4 +348,13 @@ fn offsets_differ(stream: StreamId, found: Offset, copied: Offset) -> CaptureErr
     CaptureError::Diverged(format!(
         "{stream} is at {found} in the cluster, and at {copied} in the copy"
     ))
+}
+
+impl From<CaptureError> for Error {
+    fn from(error: CaptureError) -> Self {
+        match error {
+            CaptureError::Cluster(error) => error.into(),
+            CaptureError::Diverged(what) => Self::diverged(what),
+        }
+    }
 }

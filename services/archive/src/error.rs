@@ -4,9 +4,10 @@ use core::fmt::Display;
 
 use common::{Code, Refusal};
 
-use crate::Result;
-use crate::capture::CaptureError;
-use crate::format::index::Scope;
+use crate::format::object::Scope;
+
+/// The result of anything that uses the archive.
+pub type Result<T, E = Error> = core::result::Result<T, E>;
 
 /// Why the archive could not be written, read or restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,15 +131,6 @@ impl Error {
     pub(crate) fn diverged(what: impl Display) -> Self {
         ErrorKind::Diverged
             .with(format_args!("{what}. The archive is of another cluster or history"))
-    }
-}
-
-impl From<CaptureError> for Error {
-    fn from(error: CaptureError) -> Self {
-        match error {
-            CaptureError::Cluster(error) => error.into(),
-            CaptureError::Diverged(what) => Self::diverged(what),
-        }
     }
 }
 

@@ -16,9 +16,8 @@ use bytes::Bytes;
 use common::WallTime;
 use common::archive::ArchiveId;
 
+use crate::format::home::Home;
 use crate::format::manifest::{HOLDS, Manifest};
-use crate::members::Home;
-use crate::restore::newest_readable;
 use crate::{Error, Reader, Result, Runtime};
 
 const TEXT: &[u8] =
@@ -60,7 +59,7 @@ impl Hold {
         let bucket = self.reader.bucket();
         self.stored.borrow_mut().push((None, name.clone()));
         bucket.create(name.clone(), Bytes::from_static(TEXT)).await?;
-        for location in newest_readable(&self.reader).await?.unwrap_or_default().origins {
+        for location in self.reader.newest_readable().await?.unwrap_or_default().origins {
             self.stored.borrow_mut().push((Some(location.clone()), name.clone()));
             bucket.open(&location)?.create(name.clone(), Bytes::from_static(TEXT)).await?;
         }

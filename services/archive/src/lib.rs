@@ -6,6 +6,9 @@
 //!
 //! The crate has no runtime, clock or I/O of its own, so the simulator runs it unchanged.
 //!
+//! A module imports only from those before it: `format`, `error`, `bucket`, `capture`, `members`, `plan`,
+//! `index`, `snapshot`, `read`, `hold`, `write`, `upkeep`, `archiver`, `location`, `admin`, `restore`.
+//!
 //! # Invariants
 //! - I21: the archive has every committed block through its version, except those that a trim has removed,
 //!   and the end offset of every stream.
@@ -14,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod archiver;
 mod bucket;
 mod capture;
 mod error;
@@ -31,12 +35,13 @@ mod tests;
 mod upkeep;
 mod write;
 
+pub use archiver::Archiver;
 pub use bucket::{Bucket, Runtime};
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, Result};
 pub use hold::Hold;
 pub use read::{Reader, Status};
 pub use restore::{Restore, RestoreOptions, RestoredTrim};
-pub use write::{Archiver, Settings};
+pub use write::Settings;
 
 /// For Millrace's own crates. It may change in any release.
 #[doc(hidden)]
@@ -45,15 +50,13 @@ pub mod internal {
         fork_archive, move_archive, needed_locations, transfer_archive, verify_archive,
     };
     pub use crate::capture::{Capture, CaptureError, Copied, Round, Step, Target, is_expiring};
+    pub use crate::format::home::Home;
     pub use crate::format::manifest::{Position, Trim};
     pub use crate::hold::Lease;
     pub use crate::location::Location;
-    pub use crate::members::{Home, Member};
+    pub use crate::members::Member;
     pub use crate::plan::{EPOCH_MARGIN, ForkPoint, Plan, Selection, StreamHistory, Survey};
     pub use crate::read::Checked;
     pub use crate::restore::{Shortfall, restorable_version};
     pub use crate::upkeep::Upkeep;
 }
-
-/// The result of anything that uses the archive.
-pub type Result<T, E = Error> = core::result::Result<T, E>;

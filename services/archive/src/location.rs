@@ -51,7 +51,7 @@ impl Location<'_> {
 
     /// Checks that this node could archive there, as far as the newest known manifest tells.
     pub fn check_current(self) -> Result<()> {
-        self.0.snapshot().manifest.check_not_moved(&self.0.bucket().location())
+        self.0.check_not_moved(&self.0.snapshot().manifest)
     }
 
     /// Sets the live nodes, this one first, for the reader and for an archiver that uses it.

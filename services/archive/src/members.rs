@@ -7,23 +7,12 @@
 use common::Version;
 use common::archive::ArchiveId;
 
-use crate::format::Codec;
+use crate::format::home::Home;
 use crate::format::manifest::Manifest;
 use crate::{ErrorKind, Result};
 
 /// A manifest remembers the homes that were seen last.
 const OWNERS_MAX: usize = 32;
-
-/// Tells a node from a copy of it. No file has it, because a copy would have that file too.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Home {
-    /// Identifies the data directory in its file system.
-    pub directory: u64,
-    /// A hash of the node's address in its cluster. Zero in an owner matches any.
-    pub address: u32,
-    /// A hash of the id of a cluster that `cluster fork` has made, and zero in any other.
-    pub fork: u32,
-}
 
 /// One live node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -119,21 +108,5 @@ impl Members {
         // A node with an empty log reports zero until it has joined an epoch.
         let own = self.homes().map(|home| home.fork).max();
         manifest.owner_fork().is_some_and(|fork| Some(fork) != own)
-    }
-}
-
-impl Codec for Home {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.directory.put(out);
-        self.address.put(out);
-        self.fork.put(out);
-    }
-
-    fn take(input: &mut &[u8]) -> Option<Self> {
-        Some(Self {
-            directory: u64::take(input)?,
-            address: u32::take(input)?,
-            fork: u32::take(input)?,
-        })
     }
 }

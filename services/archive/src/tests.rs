@@ -14,11 +14,12 @@ use common::{Code, Offset, Prng, StreamId, Version, WallTime};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 
-use crate::format::index::{ObjectRow, Scope, Span};
+use crate::format::home::Home;
+use crate::format::index::Span;
 use crate::format::manifest::Trim;
-use crate::format::object::SpanBuilder;
+use crate::format::object::{ObjectRow, Scope, SpanBuilder};
 use crate::index::Query;
-use crate::members::{Home, Member, Members};
+use crate::members::{Member, Members};
 use crate::snapshot::Snapshot;
 use crate::write::Writer;
 use crate::{Bucket, Error, ErrorKind, Reader, Result, Runtime};

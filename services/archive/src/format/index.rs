@@ -7,12 +7,12 @@
 
 use std::rc::Rc;
 
-use common::{StreamId, Version};
+use common::Version;
 
 use super::Codec;
 use super::codec::stored;
 use super::manifest::{Name, PageRef};
-use super::object::{Extent, Times};
+use super::object::{Extent, ObjectRow, Scope, Times};
 use super::stream_set::{StreamFilter, StreamSet};
 
 stored! {
@@ -53,29 +53,6 @@ stored! {
         bytes: u64,
         /// The size of those that are still in an origin.
         bytes_to_copy: u64,
-    }
-}
-
-stored! {
-    /// Bounds on some blocks.
-    struct Scope {
-        /// The first block is above this version.
-        after: Version,
-        through: Version,
-        times: Times,
-        streams: StreamSet,
-    }
-}
-
-stored! {
-    /// A data object.
-    struct ObjectRow {
-        scope: Scope,
-        name: Name,
-        /// Zero, or its place in the manifest's `origins`, counted from 1.
-        origin: u32,
-        /// The end of its head is the end of the object.
-        head: Extent,
     }
 }
 
@@ -133,23 +110,7 @@ impl Summary {
     }
 }
 
-impl Scope {
-    /// Whether it shares a version with `(after, through]`.
-    pub(crate) fn overlaps(&self, after: Version, through: Version) -> bool {
-        self.after.max(after) < self.through.min(through)
-    }
-
-    /// Whether it may have a block of `stream` in `(after, through]`.
-    pub(crate) fn may_have(&self, stream: StreamId, after: Version, through: Version) -> bool {
-        self.overlaps(after, through) && self.streams.may_have(stream)
-    }
-}
-
 impl ObjectRow {
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.head.range().end
-    }
-
     pub(crate) fn summary(&self) -> Summary {
         let bytes_to_copy = if self.origin > 0 { self.bytes() } else { 0 };
         Summary { scope: self.scope.clone(), objects: 1, bytes: self.bytes(), bytes_to_copy }

@@ -12,9 +12,8 @@ use common::archive::ArchiveId;
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
 use super::codec::stored;
+use super::home::Home;
 use super::{Codec, FORMAT, encode};
-use crate::members::Home;
-use crate::{Error, ErrorKind, Result};
 
 pub(crate) const MANIFESTS: &str = "archive/manifests";
 pub(crate) const OBJECTS: &str = "archive/objects";
@@ -187,19 +186,16 @@ stored! {
     }
 }
 
+/// Why some bytes are not the expected manifest.
+pub(crate) enum DecodeError {
+    Damaged,
+    UnknownFormat(u32),
+}
+
 impl Manifest {
     /// Of an archive that has nothing yet.
     pub(crate) fn first(archive: ArchiveId, time: WallTime) -> Self {
         Self { archive, time, purged_at: time, purge_after: Version::MAX, ..Self::default() }
-    }
-
-    pub(crate) fn check_not_moved(&self, location: &str) -> Result<()> {
-        let new = &self.moved_to;
-        if new.is_empty() {
-            return Ok(());
-        }
-        Err(ErrorKind::Moved
-            .with(format!("{location} was moved; restart every node with --archive {new}")))
     }
 
     /// The [`Home::fork`] of the cluster whose history it has, once it has one.
@@ -240,24 +236,20 @@ impl Manifest {
             .into()
     }
 
-    pub(crate) fn decode(number: u64, bytes: &[u8]) -> Result<Self> {
-        let damaged =
-            || Error::damaged(Self::name(number), "it is not that manifest, or fails its checksum");
-        let mut rest = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
+    pub(crate) fn decode(number: u64, bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut rest = bytes.strip_prefix(MAGIC).ok_or(DecodeError::Damaged)?;
         let (format, checksum) =
-            u32::take(&mut rest).zip(u32::take(&mut rest)).ok_or_else(damaged)?;
+            u32::take(&mut rest).zip(u32::take(&mut rest)).ok_or(DecodeError::Damaged)?;
         if !(1..=FORMAT).contains(&format) {
-            let what =
-                format!("{} has format {format}; it needs a newer release", Self::name(number));
-            return Err(ErrorKind::UnknownFormat.with(what));
+            return Err(DecodeError::UnknownFormat(format));
         }
         if crc32c::crc32c(rest) != checksum {
-            return Err(damaged());
+            return Err(DecodeError::Damaged);
         }
         // Zeros for the fields that format 1 lacks.
         let padded = [rest, &encode(&Self::default())].concat();
         let is_it = |found: &Self| found.number == number && found.has_index == (format > 1);
-        Self::take(&mut &padded[..]).filter(is_it).ok_or_else(damaged)
+        Self::take(&mut &padded[..]).filter(is_it).ok_or(DecodeError::Damaged)
     }
 }
 

@@ -11,6 +11,7 @@
 //! is one byte, a list or string starts with its length as a `u32`, and checksums are crc32c.
 
 mod codec;
+pub(crate) mod home;
 pub(crate) mod index;
 pub(crate) mod manifest;
 pub(crate) mod object;

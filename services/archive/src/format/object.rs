@@ -19,8 +19,8 @@ use common::record::sections;
 use common::{Offset, StreamId, TimeKind, TimeRange, Version, WallTime};
 
 use super::codec::stored;
-use super::index::{ObjectRow, Scope};
-use super::manifest::Position;
+use super::manifest::{Name, Position};
+use super::stream_set::StreamSet;
 use super::{Codec, encode};
 
 const MAGIC: &[u8; 4] = b"MRAO";
@@ -32,6 +32,29 @@ const CHUNKS_PER_SPAN: u64 = 256;
 const CHUNK_BYTES: u64 = 256 << 10;
 const PAGE_CHUNKS: usize = if cfg!(test) { 4 } else { 512 };
 const BLOCK_HEADER_BYTES: u64 = 28;
+
+stored! {
+    /// A data object.
+    struct ObjectRow {
+        scope: Scope,
+        name: Name,
+        /// Zero, or its place in the manifest's `origins`, counted from 1.
+        origin: u32,
+        /// The end of its head is the end of the object.
+        head: Extent,
+    }
+}
+
+stored! {
+    /// Bounds on some blocks.
+    struct Scope {
+        /// The first block is above this version.
+        after: Version,
+        through: Version,
+        times: Times,
+        streams: StreamSet,
+    }
+}
 
 stored! {
     /// A part of an object.
@@ -84,6 +107,24 @@ stored! {
         record_count: u32,
         bytes: u32,
         checksum: u32,
+    }
+}
+
+impl ObjectRow {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.head.range().end
+    }
+}
+
+impl Scope {
+    /// Whether it shares a version with `(after, through]`.
+    pub(crate) fn overlaps(&self, after: Version, through: Version) -> bool {
+        self.after.max(after) < self.through.min(through)
+    }
+
+    /// Whether it may have a block of `stream` in `(after, through]`.
+    pub(crate) fn may_have(&self, stream: StreamId, after: Version, through: Version) -> bool {
+        self.overlaps(after, through) && self.streams.may_have(stream)
     }
 }
 

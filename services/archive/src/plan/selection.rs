@@ -6,7 +6,8 @@ use common::archive::ArchivedBlock;
 use common::catalog::Fork;
 use common::{Offset, StreamId, Version, WallTime};
 
-use super::{Extent, Plan, RestoredCatalog};
+use super::RestoredCatalog;
+use super::extents::{Extent, Plan};
 
 /// Turns the blocks of a source into those of the restored log.
 pub struct Selection {

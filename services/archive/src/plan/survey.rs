@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use common::archive::ArchivedBlock;
 use common::{Offset, StreamId, Version};
 
-use super::{Extent, Plan, RestoredCatalog};
+use super::RestoredCatalog;
+use super::extents::{Extent, Plan};
 use crate::capture::is_expiring;
 use crate::format::manifest::{Position, Trim};
 

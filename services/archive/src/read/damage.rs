@@ -1,10 +1,9 @@
 //! Checks objects, and remembers those that are missing or damaged until they are whole again.
 
-use std::collections::VecDeque;
-
 use common::{StreamId, Version};
 use futures_util::future::try_join_all;
 
+use super::findings::{Checked, Depth, Findings};
 use super::{ATTEMPTS_MAX, Reader};
 use crate::format::index::Span;
 use crate::snapshot::Snapshot;
@@ -12,39 +11,6 @@ use crate::{Error, Result};
 
 /// Beyond this number the oldest findings are forgotten, and the scrub finds them again.
 const FINDINGS_MAX: usize = 64;
-
-/// The errors of objects that were found missing or damaged, in the order in which to check them again.
-#[derive(Default)]
-pub(super) struct Findings(VecDeque<Error>);
-
-/// How much of an object a check reads.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Depth {
-    /// Finds objects that are missing or cut off.
-    Directory,
-    Blocks,
-}
-
-/// The result of a check of one span.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Checked {
-    /// Its last version.
-    pub through: Version,
-    /// The number of its objects.
-    pub objects: u64,
-    /// Their size.
-    pub bytes: u64,
-    /// The first error of each object that has one.
-    pub damage: Vec<Error>,
-}
-
-impl Checked {
-    /// The streams that one of its errors affects, as far as the index knows them.
-    #[must_use]
-    pub fn streams_of(error: &Error) -> Vec<StreamId> {
-        error.scope.iter().flat_map(|scope| &scope.streams.exact).map(StreamId).collect()
-    }
-}
 
 impl Reader {
     /// Checks the next spans in `(after, through]` concurrently, and returns consecutive results.

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::objects::READS_MAX;
-use super::{ATTEMPTS_MAX, Reader};
+use super::{ATTEMPTS_MAX, FALLBACKS_MAX, Reader};
 use crate::format::index::{Format1Row, Span};
-use crate::format::manifest::{MANIFESTS, Manifest, PageRef};
+use crate::format::manifest::{DecodeError, MANIFESTS, Manifest, PageRef};
 use crate::index::Index;
 use crate::snapshot::{Page, Row, Snapshot, Table};
 use crate::{Error, ErrorKind, Result};
@@ -56,7 +56,7 @@ impl Reader {
 
     pub(crate) async fn manifest(&self, number: u64) -> Result<Option<Manifest>> {
         let bytes = self.bucket().read(Manifest::name(number), None).await?;
-        bytes.map(|bytes| Manifest::decode(number, &bytes)).transpose()
+        bytes.map(|bytes| decode_manifest(number, &bytes)).transpose()
     }
 
     /// Reads the pages of `manifest` that `known` does not have.
@@ -102,6 +102,17 @@ impl Reader {
         self.manifest(number).await?.ok_or_else(|| Error::missing(Manifest::name(number)))
     }
 
+    pub(crate) async fn newest_readable(&self) -> Result<Option<Manifest>> {
+        let mut first_error = None;
+        for number in (1..=self.newest_number().await?).rev().take(FALLBACKS_MAX) {
+            match self.listed_manifest(number).await {
+                Err(error) if error.is_lost() => first_error = first_error.or(Some(error)),
+                read => return read.map(Some),
+            }
+        }
+        first_error.map_or(Ok(None), Err)
+    }
+
     async fn newest_after(&self, known: u64) -> Result<Option<Manifest>> {
         let misses = &self.0.misses;
         if known > 0 && misses.get() < MISSES_MAX {
@@ -111,7 +122,7 @@ impl Reader {
                     misses.set(if newest.is_some() { 0 } else { misses.get() + 1 });
                     return newest.transpose();
                 };
-                newest = Some(Manifest::decode(number, &bytes));
+                newest = Some(decode_manifest(number, &bytes));
             }
         }
         let number = self.newest_number().await?;
@@ -141,4 +152,17 @@ impl Reader {
         };
         Ok(Table { pages: stream::iter(listed).map(load).buffered(READS_MAX).try_collect().await? })
     }
+}
+
+fn decode_manifest(number: u64, bytes: &[u8]) -> Result<Manifest> {
+    Manifest::decode(number, bytes).map_err(|error| {
+        let name = Manifest::name(number);
+        match error {
+            DecodeError::Damaged => {
+                Error::damaged(name, "it is not that manifest, or fails its checksum")
+            }
+            DecodeError::UnknownFormat(format) => ErrorKind::UnknownFormat
+                .with(format!("{name} has format {format}; it needs a newer release")),
+        }
+    })
 }

@@ -6,11 +6,15 @@ mod blocks;
 mod cache;
 mod damage;
 mod evictions;
+mod findings;
 mod load;
 mod locate;
 mod objects;
+mod page_cache;
 mod pages;
+mod ranges;
 mod scan;
+mod search;
 
 use core::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,11 +25,11 @@ use common::message::CopiedTrim;
 use common::{InjectedBugs, LogBug, StreamId, Version, WallTime};
 
 use self::cache::Cache;
-pub use self::damage::Checked;
-pub(crate) use self::damage::Depth;
-use self::damage::Findings;
-use self::pages::PageCache;
-pub(crate) use self::scan::Ranges;
+pub use self::findings::Checked;
+pub(crate) use self::findings::Depth;
+use self::findings::Findings;
+use self::page_cache::PageCache;
+pub(crate) use self::ranges::Ranges;
 use crate::bucket::Retrying;
 use crate::format::manifest::{Manifest, Position, Trim};
 use crate::index::PAGE_ENTRIES_MAX;
@@ -35,6 +39,8 @@ use crate::{Bucket, Error, ErrorKind, Result};
 
 /// How often one request starts over with a newer manifest.
 const ATTEMPTS_MAX: usize = 8;
+/// How many manifests are tried when the newest ones are unusable.
+pub(crate) const FALLBACKS_MAX: usize = 1000;
 /// Lets a check read each directory with one request.
 const CHECK_CACHE_BYTES: u64 = 1 << 20;
 const SOURCE_CACHE_BYTES: u64 = 64 << 20;
@@ -287,6 +293,16 @@ impl Reader {
             origins.insert(location.to_owned(), self.bucket().open(location)?);
         }
         Ok(origins[location].clone())
+    }
+
+    pub(crate) fn check_not_moved(&self, manifest: &Manifest) -> Result<()> {
+        let new = &manifest.moved_to;
+        if new.is_empty() {
+            return Ok(());
+        }
+        let location = self.bucket().location();
+        Err(ErrorKind::Moved
+            .with(format!("{location} was moved; restart every node with --archive {new}")))
     }
 
     pub(crate) fn not_found(&self) -> Error {

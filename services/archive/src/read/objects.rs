@@ -11,9 +11,9 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::Reader;
 use super::cache::Download;
-use crate::format::index::{ObjectRow, Scope, Span};
+use crate::format::index::Span;
 use crate::format::manifest::Position;
-use crate::format::object::{Chunk, DirectoryPage, Extent};
+use crate::format::object::{Chunk, DirectoryPage, Extent, ObjectRow, Scope};
 use crate::format::{Codec, decode};
 use crate::snapshot::Snapshot;
 use crate::{Bucket, Error, Result};

@@ -1,6 +1,5 @@
 //! Reads pages. Each is stored twice, because one lost page would hide many objects.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -11,17 +10,6 @@ use crate::format::manifest::{Name, PageRef};
 use crate::format::{Codec, decode};
 use crate::snapshot::Snapshot;
 use crate::{Error, Result};
-
-/// The index pages that were used last, in two generations.
-#[derive(Default)]
-pub(super) struct PageCache {
-    recent: BTreeMap<Name, (Rc<IndexPage>, u64)>,
-    older: BTreeMap<Name, (Rc<IndexPage>, u64)>,
-    recent_bytes: u64,
-}
-
-/// The stored size of one generation.
-const GENERATION_BYTES: u64 = 2 << 20;
 
 impl Reader {
     pub(crate) async fn index_page(&self, child: &Child) -> Result<Rc<IndexPage>> {
@@ -78,23 +66,6 @@ impl Reader {
             Some(_) => Err(Error::damaged(name, "the page fails its checksum")),
             None => Err(Error::missing(name)),
         }
-    }
-}
-
-impl PageCache {
-    fn get(&mut self, name: Name) -> Option<Rc<IndexPage>> {
-        if let Some((page, bytes)) = self.older.remove(&name) {
-            self.insert(name, page, bytes);
-        }
-        Some(self.recent.get(&name)?.0.clone())
-    }
-
-    fn insert(&mut self, name: Name, page: Rc<IndexPage>, bytes: u64) {
-        if self.recent_bytes > GENERATION_BYTES {
-            *self = Self { older: core::mem::take(&mut self.recent), ..Self::default() };
-        }
-        self.recent_bytes += bytes;
-        self.recent.insert(name, (page, bytes));
     }
 }
 

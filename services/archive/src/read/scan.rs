@@ -1,15 +1,14 @@
 //! Reads and verifies all blocks of some streams, and reports the parts that are missing or damaged.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use common::archive::ArchivedBlock;
 use common::{StreamId, Version};
 use futures_util::{StreamExt, stream};
 
-use super::Reader;
 use super::objects::{Object, READS_MAX};
-use crate::format::index::{Scope, Span, Summary};
+use super::{Ranges, Reader};
+use crate::format::index::{Span, Summary};
 use crate::format::manifest::Position;
 use crate::format::object::Chunk;
 use crate::index::Query;
@@ -18,10 +17,6 @@ use crate::{Error, Result};
 
 /// One step of a scan reads further spans only while they fit this size.
 const STEP_BYTES: u64 = 64 << 20;
-
-/// For each stream, the versions above the first through the second.
-#[derive(Debug, Default)]
-pub(crate) struct Ranges(BTreeMap<StreamId, (Version, Version)>);
 
 #[derive(Default)]
 pub(crate) struct Scanned {
@@ -132,27 +127,5 @@ impl Scanned {
     /// Fails if any block is missing.
     pub(crate) fn whole(self) -> Result<Vec<(Position, ArchivedBlock)>> {
         self.damage.into_iter().next().map_or(Ok(self.blocks), Err)
-    }
-}
-
-impl Ranges {
-    pub(crate) fn overlap(&self, scope: &Scope) -> bool {
-        let has_versions = |(after, through)| scope.overlaps(after, through);
-        let streams = &scope.streams;
-        if streams.is_exact() && streams.exact.len() < self.0.len() as u64 {
-            return streams.exact.iter().any(|stream| has_versions(self.get(StreamId(stream))));
-        }
-        self.0.iter().any(|(stream, range)| has_versions(*range) && streams.may_have(*stream))
-    }
-
-    fn get(&self, stream: StreamId) -> (Version, Version) {
-        self.0.get(&stream).copied().unwrap_or_default()
-    }
-}
-
-impl FromIterator<(StreamId, Version, Version)> for Ranges {
-    fn from_iter<I: IntoIterator<Item = (StreamId, Version, Version)>>(ranges: I) -> Self {
-        let ranges = ranges.into_iter().filter(|(_, after, through)| after < through);
-        Self(ranges.map(|(stream, after, through)| (stream, (after, through))).collect())
     }
 }

@@ -7,11 +7,9 @@ use common::Version;
 
 use super::RestoreOptions;
 use crate::format::manifest::{Manifest, Name};
+use crate::read::FALLBACKS_MAX;
 use crate::snapshot::Snapshot;
 use crate::{Error, ErrorKind, Reader, Result};
-
-/// The manifests that are tried.
-const FALLBACKS_MAX: usize = 1000;
 
 pub(super) struct Chosen {
     pub(super) snapshot: Snapshot,
@@ -39,20 +37,9 @@ pub async fn restorable_version(
     }
 }
 
-pub(crate) async fn newest_readable(reader: &Reader) -> Result<Option<Manifest>> {
-    let mut first_error = None;
-    for number in (1..=reader.newest_number().await?).rev().take(FALLBACKS_MAX) {
-        match reader.listed_manifest(number).await {
-            Err(error) if error.is_lost() => first_error = first_error.or(Some(error)),
-            read => return read.map(Some),
-        }
-    }
-    first_error.map_or(Ok(None), Err)
-}
-
 pub(super) async fn choose(reader: &Reader, options: &RestoreOptions) -> Result<Chosen> {
     let last_number = reader.newest_number().await?;
-    let newest = newest_readable(reader).await?.ok_or_else(|| reader.not_found())?;
+    let newest = reader.newest_readable().await?.ok_or_else(|| reader.not_found())?;
     if options.version.is_none() {
         check_is_latest(&newest, &reader.bucket().location())?;
     }

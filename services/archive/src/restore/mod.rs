@@ -4,6 +4,7 @@
 //! its archiver copies them while the restored node serves.
 
 mod choose;
+mod options;
 mod prepare;
 
 use std::collections::BTreeMap;
@@ -13,31 +14,16 @@ use common::archive::{ArchivedBlock, Eviction};
 use common::catalog::Fork;
 use common::{Epoch, Offset, StreamId, Version, WallTime};
 
-pub(crate) use self::choose::newest_readable;
 pub use self::choose::restorable_version;
 use self::choose::{Chosen, choose};
+pub use self::options::RestoreOptions;
 use self::prepare::{prepare, ranges_of};
 use crate::admin::{check_empty, create_successor, empty_location};
 use crate::format::manifest::{History, Manifest, StreamRow, Trim};
 use crate::plan::{EPOCH_MARGIN, ForkPoint, Selection};
 use crate::read::Ranges;
 use crate::snapshot::Snapshot;
-use crate::{Bucket, Error, ErrorKind, Hold, Reader, Result, Runtime};
-
-/// What to restore.
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub struct RestoreOptions {
-    /// The last version; by default the newest that can be restored.
-    pub version: Option<Version>,
-    /// Whether a stream may lack records that were trimmed after that version. Without a new archive, it
-    /// may also lack those of lost objects.
-    pub accept_loss: bool,
-    /// Whether Kafka offsets continue without a gap.
-    pub reuse_kafka_offsets: bool,
-    /// The empty location of the restored cluster's archive. Without it, all records are downloaded.
-    pub new_archive: Option<Rc<dyn Bucket>>,
-}
+use crate::{Error, ErrorKind, Hold, Reader, Result, Runtime};
 
 /// A trim of the restored log.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,7 @@ use self::scrub::Scrub;
 use crate::format::manifest::UpkeepPosition;
 use crate::read::Depth;
 use crate::write::Context;
-use crate::{Archiver, ErrorKind, Result};
+use crate::{ErrorKind, Result};
 
 /// Deletes and checks objects while its archiver has a term.
 pub struct Upkeep {
@@ -32,14 +32,6 @@ pub(crate) struct UpkeepState {
 }
 
 impl Upkeep {
-    /// Takes this work out of [`Archiver::step`], so that it cannot delay a commit.
-    ///
-    /// # Panics
-    /// If it was taken before.
-    pub fn take_from(archiver: &mut Archiver) -> Self {
-        archiver.take_upkeep().expect("an archiver has one")
-    }
-
     pub(crate) fn new(cx: Context, state: Rc<UpkeepState>) -> Self {
         Self {
             cx,

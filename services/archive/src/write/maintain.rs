@@ -7,8 +7,8 @@ use std::rc::Rc;
 use common::{StreamId, Version};
 
 use super::{Settings, Writer};
-use crate::format::index::{ObjectRow, Span, Summary};
-use crate::format::object::{Chunk, SpanBuilder};
+use crate::format::index::{Span, Summary};
+use crate::format::object::{Chunk, ObjectRow, SpanBuilder};
 use crate::index::Query;
 use crate::snapshot::Snapshot;
 use crate::{Reader, Result, hold};

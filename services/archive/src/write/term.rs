@@ -17,8 +17,8 @@ use crate::{Error, ErrorKind, Result, hold};
 /// The spans of a backlog that are kept in memory and uploaded at once.
 const UPLOADS_MAX: usize = 4;
 
-pub(super) struct Term {
-    pub(super) writer: Writer,
+pub(crate) struct Term {
+    pub(crate) writer: Writer,
     capture: Capture,
     pending: Pending,
     /// The first commit is due at once, so that short terms make progress too.
@@ -48,13 +48,13 @@ enum Progress {
 
 impl Term {
     /// The checks come first, so that a node of another cluster cannot fence the right archiver.
-    pub(super) async fn take_over(cx: &Context) -> Result<Self> {
+    pub(crate) async fn take_over(cx: &Context) -> Result<Self> {
         let Context { session, reader, runtime, settings } = cx;
         let members = reader.members();
         let snapshot = reader.listed_snapshot().await?;
         let manifest = &snapshot.manifest;
         let location = reader.bucket().location();
-        manifest.check_not_moved(&location)?;
+        reader.check_not_moved(manifest)?;
         let log_id = session.log_id().await?.unwrap_or(0);
         let history = History { log_id, fork: session.catalog(last_fork).await? };
         check_history(manifest, history)?;
@@ -84,7 +84,7 @@ impl Term {
     }
 
     /// Returns how long to pause.
-    pub(super) async fn step(&mut self, cx: &Context) -> Result<Duration> {
+    pub(crate) async fn step(&mut self, cx: &Context) -> Result<Duration> {
         self.writer.finish_commit().await?;
         self.writer.abandon_uncommitted().await;
         let now = cx.runtime.now();

@@ -14,10 +14,11 @@ use common::archive::ArchiveId;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::format::index::ObjectRow;
+use crate::format::index::{IndexPage, Link};
 use crate::format::manifest::{History, Manifest, Name, PROBE, PageRef, UpkeepPosition};
-use crate::format::object::SpanBuilder;
+use crate::format::object::{ObjectRow, SpanBuilder};
 use crate::format::{Codec, encode};
+use crate::index::Index;
 use crate::snapshot::{Page, Row, Snapshot, Table};
 use crate::{Bucket, Error, ErrorKind, Reader, Result, Runtime};
 
@@ -29,7 +30,7 @@ const ABANDONED_MAX: usize = 10_000;
 pub(crate) struct Writer {
     pub(crate) reader: Reader,
     /// For the next manifest.
-    pub(super) upkeep: UpkeepPosition,
+    pub(crate) upkeep: UpkeepPosition,
     runtime: Rc<dyn Runtime>,
     term: u64,
     committed: Rc<Snapshot>,
@@ -100,7 +101,7 @@ impl Writer {
     }
 
     /// Stores both copies of a page.
-    pub(crate) async fn put_page(&self, content: &impl Codec) -> Result<PageRef> {
+    async fn put_page(&self, content: &impl Codec) -> Result<PageRef> {
         let bytes = Bytes::from(encode(content));
         let page = PageRef { name: self.new_name(), checksum: crc32c::crc32c(&bytes) };
         try_join_all(page.names().map(|name| self.put(name, &bytes))).await?;
@@ -120,7 +121,7 @@ impl Writer {
         manifest.stream_pages = self.put_pages(streams).await?;
         manifest.gap_pages = self.put_pages(gaps).await?;
         if index.stored.is_none() {
-            index.store_children(self).await?;
+            self.store_children(index).await?;
             index.stored = Some(self.put_page(&*index.root).await?);
         }
         manifest.object_pages = Vec::from_iter(index.stored);
@@ -146,6 +147,11 @@ impl Writer {
         manifest.dropped.append(&mut self.abandoned);
         manifest.added = self.uncommitted.take();
         Ok(self.undecided.insert(Rc::new(next)).clone())
+    }
+
+    /// Stores the changed pages below the root, which frees their memory.
+    pub(crate) async fn store_children(&self, index: &mut Index) -> Result<()> {
+        self.put_children(Rc::make_mut(&mut index.root)).await
     }
 
     /// Creates the manifest, if one is pending. After an error, the next call finds out whether it exists.
@@ -180,7 +186,7 @@ impl Writer {
     }
 
     /// Replaces an error that a later term can cause by deleting an object, if there is such a term.
-    pub(super) async fn unless_fenced(&self, error: Error) -> Error {
+    pub(crate) async fn unless_fenced(&self, error: Error) -> Error {
         let next = self.committed.manifest.number + 1;
         match self.reader.manifest(next).await {
             Ok(None) => error,
@@ -206,6 +212,16 @@ impl Writer {
             return bucket.create(Manifest::name(last.number), last.encode()).await;
         }
         Err(Error::missing(Manifest::name(last.number)))
+    }
+
+    async fn put_children(&self, page: &mut IndexPage) -> Result<()> {
+        for child in &mut page.children {
+            let Link::Changed(changed) = &child.page else { continue };
+            let mut changed = IndexPage::clone(changed);
+            Box::pin(self.put_children(&mut changed)).await?;
+            Rc::make_mut(child).page = Link::Stored(self.put_page(&changed).await?);
+        }
+        Ok(())
     }
 
     async fn put_pages<R: Row>(&self, table: &mut Table<R>) -> Result<Vec<PageRef>> {
