@@ -1,16 +1,13 @@
 //! Released names and types that cannot change, as adapters over the internal ones.
 
 use bytes::Bytes;
-use common::message::{ClusterView, Message, StreamState};
-use common::retention::{Cursor, Retention};
+use common::message::Message;
 use common::wire::{self, Envelope};
-use common::{
-    Cx, Endpoint, Epoch, Event, Incarnation, NodeId, Offset, Peer, Role, StreamId, Version,
-};
+use common::{Cx, Endpoint, Epoch, Event, Incarnation, NodeId, Peer, Role};
 
+use crate::Error;
 use crate::handle::{Responder, SessionHandle};
-use crate::session::{CallId, Input, Response, Session};
-use crate::{Committed, Enforced, Error, Pulled, TrimState};
+use crate::session::{Answer, CallId, Completion, Input, Response, Session};
 
 #[cfg(feature = "face")]
 pub(crate) mod aliases {
@@ -21,59 +18,6 @@ pub(crate) mod aliases {
 const FRAME_PREFIX: char = '\0';
 /// The sender and receiver of such a frame.
 const FRAME_PEER: Peer = Peer { node: NodeId::ZERO, incarnation: Incarnation::ZERO };
-
-/// The result of a successful call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The result of a commit.
-    Committed(Committed),
-    /// Reads at this version see every commit that was acknowledged before the call.
-    ReadVersion(Version),
-    /// The result of a pull.
-    Pulled(Pulled),
-    /// The result of a trim.
-    Trimmed(TrimState),
-    /// The states of streams, in the requested order.
-    Described(Vec<StreamState>),
-    /// The current epoch, proxies and log servers.
-    Cluster(ClusterView),
-    /// A node's report: one JSON object.
-    Status(String),
-    /// The membership or configuration change is durably recorded.
-    MemberChanged,
-    /// A node has joined, under this number.
-    Joined(NodeId),
-    /// The new stream's id.
-    Created(StreamId),
-    /// All streams, by name.
-    Streams(Vec<(String, StreamId)>),
-    /// The stream of a name, if there is one.
-    Resolved(Option<StreamId>),
-    /// A pull after `through` begins at the requested seek target, with `next_offset`.
-    Located {
-        /// All records through this version precede the target.
-        through: Version,
-        /// The first offset after `through`.
-        next_offset: Offset,
-    },
-    /// The cursor's current state.
-    Cursor(Cursor),
-    /// A cursor was dropped, a policy was set, streams were deleted, or the ledger needs no more tidying.
-    Retained,
-    /// Each stream's cursors, policy and floor.
-    Retention(Vec<(StreamId, Retention)>),
-    /// Retention is enforced.
-    Enforced(Enforced),
-}
-
-/// The end of a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Completion {
-    /// The call.
-    pub call: CallId,
-    /// Its result.
-    pub result: Result<Answer, Error>,
-}
 
 impl Session {
     /// Registers the shell's new connection to a node; `me` is this client's new incarnation.

@@ -12,22 +12,20 @@
 
 mod follow;
 pub(super) mod state;
+mod steps;
 mod watch;
 
-use core::time::Duration;
+use std::collections::BTreeMap;
 
 use common::catalog::{Catalog, Kind, check_name};
 use common::internal::{LOOKUP_STREAMS_MAX, NewStream, Selector};
-use common::message::CatalogExcerpt;
 use common::{Code, Cx, Endpoint, Refusal, StreamId, Version};
 
 use self::state::{CatalogWork, Extent, IdSource, Want};
-use super::ids::{CallId, Item, Key, Owner};
+use super::ids::{CallId, Key, Owner};
 use super::operation::state::{Operation, Work};
 use super::request::state::Ask;
-use super::results::Response;
 use super::state::{Session, Task};
-use crate::{Error, Transaction};
 
 impl Session {
     /// Like [`Session::create_stream`], for any kind.
@@ -76,7 +74,7 @@ impl Session {
     pub(super) fn place_catalog(&mut self, cx: &mut Cx<'_>, key: Key) {
         let has_replica = self.catalog.extent == Extent::Whole;
         let (assigns_ids, seen) = (self.cluster.assigns_ids(), self.catalog.seen);
-        let work = self.catalog_work(key);
+        let work = catalog_work(&mut self.operations, key);
         let Some(read_version) = work.read_version else {
             work.excerpt = None;
             work.at_least = None;
@@ -112,127 +110,40 @@ impl Session {
 
     /// Continues a call with its excerpt, or else with the replica.
     fn decide_catalog(&mut self, cx: &mut Cx<'_>, key: Key, read_version: Version) {
-        let CatalogWork { want, excerpt, .. } = self.catalog_work(key).clone();
-        let catalog = || {
-            excerpt
-                .as_deref()
-                .map_or_else(|| self.known_catalog().clone(), CatalogExcerpt::to_catalog)
-        };
-        let owned = |(name, stream): (&str, StreamId)| (name.to_owned(), stream);
-        let result = match want {
-            Want::Replicate | Want::Lookup(_) => {
-                Ok(excerpt.map_or(Response::Retained, Response::Catalog))
-            }
-            Want::List => Ok(Response::Streams(catalog().iter().map(owned).collect())),
-            Want::ListDeleted => Ok(Response::Streams(catalog().deleted().map(owned).collect())),
-            Want::Resolve(name) => Ok(Response::Resolved(catalog().find(&name))),
-            Want::Delete(_) => return self.place_deletion(cx, key, &catalog(), read_version),
-            Want::Create(new, _) => return self.create(cx, key, &new, &catalog(), read_version),
-            Want::Created(name, version) => {
-                let found = match excerpt {
-                    Some(excerpt) => {
-                        excerpt.streams.iter().find(|of| of.name == name).map(|of| of.id)
-                    }
-                    None => self.catalog.replica.find_at(&name, version),
-                };
-                let detail = format!("a restore has taken back the creation of {name:?}");
-                found
-                    .map(Response::Created)
-                    .ok_or_else(|| Error::new(Code::AbandonedVersion, detail))
-            }
-        };
-        self.finish_operation(key, result);
+        let work = catalog_work(&mut self.operations, key);
+        let step = work.next_step(&self.catalog.replica, &self.cluster, read_version);
+        self.take_step(cx, key, step);
     }
 
-    fn create(
+    /// The proxy for a commit outside a lane.
+    pub(super) fn proxy_for(
         &mut self,
         cx: &mut Cx<'_>,
-        key: Key,
-        new: &NewStream,
-        catalog: &Catalog,
-        read_version: Version,
-    ) {
-        if let Some(stream) = catalog.find(&new.name) {
-            let detail = format!("stream {:?} already exists as {stream}", new.name);
-            return self.finish_operation(key, Err(Error::new(Code::StreamExists, detail)));
-        }
-        let records = match &mut self.catalog_work(key).want {
-            Want::Create(_, IdSource::Session(id)) => {
-                *id = catalog.next_id();
-                new.records(catalog, *id)
+        owner: Owner,
+        is_first_attempt: bool,
+    ) -> Option<Endpoint> {
+        if let Owner::Operation(key) = owner
+            && let Some(Operation { work: Work::Catalog(work), .. }) = self.operations.get_mut(&key)
+        {
+            match &mut work.want {
+                // With the same proxy for all clients, concurrent creations get different ids.
+                Want::Create(_, IdSource::Proxy) if is_first_attempt => {
+                    return self.cluster.first_proxy().or_else(|| self.cluster.pick_proxy(cx.rng));
+                }
+                Want::Delete(deletion) if deletion.is_probing => {
+                    return deletion.choose_target(&self.cluster);
+                }
+                _ => {}
             }
-            _ => new.request_records(),
-        };
-        let mut transaction = Transaction::new();
-        for (stream, record) in &records {
-            transaction.record(*stream, record);
         }
-        self.commit_for_operation(cx, key, transaction, read_version);
+        self.cluster.pick_proxy(cx.rng)
     }
+}
 
-    /// The proxy for a commit that creates a stream. With the same one for all clients, concurrent creations
-    /// get different ids.
-    pub(super) fn proxy_for_creation(&self, owner: Owner) -> Option<Endpoint> {
-        let Owner::Operation(key) = owner else { return None };
-        match &self.operations.get(&key)?.work {
-            Work::Catalog(CatalogWork { want: Want::Create(_, IdSource::Proxy), .. }) => {
-                self.cluster.first_proxy()
-            }
-            _ => None,
-        }
-    }
-
-    /// Handles the verdict of an operation's commit: a catalog change or a retention change.
-    pub(super) fn handle_operation_committed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        result: Result<Response, Error>,
-    ) {
-        let Some(operation) = self.operations.get_mut(&key) else { return };
-        operation.is_asking = false;
-        operation.is_committing = false;
-        let Work::Catalog(work) = &mut operation.work else {
-            return self.handle_retention_committed(cx, key, result);
-        };
-        let Want::Create(new, source) = &mut work.want else {
-            return self.handle_deletion_verdict(cx, key, result);
-        };
-        match (result, *source) {
-            (Ok(Response::Committed(committed)), IdSource::Proxy) => {
-                let version = committed.position.version;
-                work.want = Want::Created(core::mem::take(&mut new.name), version);
-                work.read_version = Some(version);
-                work.at_least = None;
-                work.excerpt = None;
-                // The commit may have taken until the deadline.
-                operation.deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
-                self.alarms.set(Item::Operation(key), operation.deadline);
-                self.ready.insert(Item::Operation(key));
-                return;
-            }
-            (Ok(_), IdSource::Session(id)) => {
-                return self.finish_operation(key, Ok(Response::Created(id)));
-            }
-            (Ok(other), IdSource::Proxy) => panic!("{other:?} answers no commit"),
-            // The commit has reached a proxy of an earlier release.
-            (Err(error), IdSource::Proxy) if error.code() == Code::SystemStream => {
-                *source = IdSource::Session(StreamId::ZERO);
-            }
-            // Only the next lookup tells whether the name was taken, or just the id.
-            (Err(error), _)
-                if matches!(error.code(), Code::Conflict | Code::TooOld | Code::StreamExists) => {}
-            (Err(error), _) => return self.finish_operation(key, Err(error)),
-        }
-        work.read_version = None;
-        self.retry_operation(cx, key);
-    }
-
-    fn catalog_work(&mut self, key: Key) -> &mut CatalogWork {
-        match self.operations.get_mut(&key) {
-            Some(Operation { work: Work::Catalog(work), .. }) => work,
-            other => panic!("{key:?} is not about the catalog: {other:?}"),
-        }
+fn catalog_work(operations: &mut BTreeMap<Key, Operation>, key: Key) -> &mut CatalogWork {
+    match operations.get_mut(&key) {
+        Some(Operation { work: Work::Catalog(work), .. }) => work,
+        other => panic!("{key:?} is not about the catalog: {other:?}"),
     }
 }
 

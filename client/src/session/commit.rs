@@ -197,8 +197,7 @@ impl Session {
                     None => {
                         let owner = commit.owner;
                         // After a failure, the usual proxy is the better guess.
-                        let first = self.proxy_for_creation(owner).filter(|_| commit.attempts == 0);
-                        first.or_else(|| self.proxy_for(cx, owner))
+                        self.proxy_for(cx, owner, commit.attempts == 0)
                     }
                 };
                 proxy.map(|proxy| self.send_commit(cx, key, proxy)).is_some()

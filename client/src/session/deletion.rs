@@ -15,9 +15,10 @@ use common::record::Record;
 use common::{Code, Cx, Endpoint, Refusal, StreamId, Version};
 
 use self::state::Deletion;
-use super::catalog::state::{CatalogWork, Want};
-use super::ids::{CallId, Item, Key, Owner};
-use super::operation::state::{Operation, Work};
+use super::catalog::state::Want;
+use super::cluster::Cluster;
+use super::ids::CallId;
+use super::operation::step::{AfterCommit, Step};
 use super::results::Response;
 use super::state::Session;
 use crate::{Error, Transaction};
@@ -55,102 +56,82 @@ impl Session {
     pub fn list_deleted_streams(&mut self, cx: &mut Cx<'_>, call: CallId) {
         self.submit_catalog(cx, call, Want::ListDeleted);
     }
+}
 
-    /// Takes the next step, with the catalog known through `read_version`.
-    pub(super) fn place_deletion(
+impl Deletion {
+    /// The catalog is known through `read_version`.
+    pub(super) fn next_step(
         &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
         catalog: &Catalog,
+        cluster: &Cluster,
         read_version: Version,
-    ) {
-        let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");
-        if !deletion.is_committed {
-            match entries(catalog, deletion) {
-                Ok(entries) => deletion.entries = entries,
-                Err(error) => return self.finish_operation(key, Err(error)),
+    ) -> Step {
+        if !self.is_committed {
+            match entries(catalog, self) {
+                Ok(entries) => self.entries = entries,
+                Err(error) => return Step::Finish(Err(error)),
             }
         }
-        deletion.is_probing = self.cluster.view().is_none_or(|view| {
+        self.is_probing = cluster.view().is_none_or(|view| {
             view.proxies.is_empty()
-                || !view.proxies.iter().all(|proxy| deletion.has_probed(proxy, view.epoch))
+                || !view.proxies.iter().all(|proxy| self.has_probed(proxy, view.epoch))
         });
-        let records = match (deletion.is_probing, deletion.is_committed) {
-            (true, _) => vec![probe(deletion.entries[0].clone())],
-            (false, false) => deletion.entries.iter().map(Entry::to_record).collect(),
-            (false, true) => return self.finish_operation(key, Ok(Response::Retained)),
+        let records = match (self.is_probing, self.is_committed) {
+            (true, _) => vec![probe(self.entries[0].clone())],
+            (false, false) => self.entries.iter().map(Entry::to_record).collect(),
+            (false, true) => return Step::Finish(Ok(Response::Retained)),
         };
         let mut transaction = Transaction::new();
         for record in &records {
             transaction.record(StreamId::CATALOG, record);
         }
-        self.commit_for_operation(cx, key, transaction, read_version);
+        Step::Commit(transaction, read_version)
     }
 
-    /// The proxy for a commit outside a lane: the usual one, unless the commit is a probe.
-    pub(super) fn proxy_for(&mut self, cx: &mut Cx<'_>, owner: Owner) -> Option<Endpoint> {
-        if let Owner::Operation(key) = owner
-            && let Some(deletion) = deletion_of(&mut self.operations, key)
-            && deletion.is_probing
-        {
-            let view = self.cluster.view()?;
-            let proxy =
-                *view.proxies.iter().min_by_key(|proxy| deletion.has_probed(proxy, view.epoch))?;
-            deletion.target = Some((proxy, view.epoch));
-            return self.cluster.reaches(proxy).then_some(proxy);
-        }
-        self.cluster.pick_proxy(cx.rng)
+    /// The next proxy to probe, if it is connected.
+    pub(super) fn choose_target(&mut self, cluster: &Cluster) -> Option<Endpoint> {
+        let view = cluster.view()?;
+        let proxy = *view.proxies.iter().min_by_key(|proxy| self.has_probed(proxy, view.epoch))?;
+        self.target = Some((proxy, view.epoch));
+        cluster.reaches(proxy).then_some(proxy)
     }
 
-    /// Handles the verdict of a probe or of the deletion.
-    pub(super) fn handle_deletion_verdict(
+    /// Of a probe or of the deletion. Clears `read_version` if it needs a newer catalog.
+    pub(super) fn handle_verdict(
         &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
         result: Result<Response, Error>,
-    ) {
-        let deadline = self.operations[&key].deadline;
-        let deletion = deletion_of(&mut self.operations, key).expect("the caller has matched it");
+        has_time: bool,
+        read_version: &mut Option<Version>,
+    ) -> AfterCommit {
         match result {
             Ok(_) => {
-                deletion.is_committed = true;
-                deletion.probed.clear();
+                self.is_committed = true;
+                self.probed.clear();
             }
-            Err(error) if deletion.is_probing && error.code() == Code::UnknownStream => {
-                deletion.probed.extend(deletion.target);
+            Err(error) if self.is_probing && error.code() == Code::UnknownStream => {
+                self.probed.extend(self.target);
             }
-            Err(Error::Retry { .. }) if deletion.is_probing && cx.now < deadline => {}
-            Err(error) if deletion.is_committed => {
+            Err(Error::Retry { .. }) if self.is_probing && has_time => {}
+            Err(error) if self.is_committed => {
                 let detail = format!(
                     "the deletion is committed, but a proxy may still accept writes: {}",
                     explain(error)
                 );
-                return self.finish_operation(
-                    key,
-                    Err(Error::Unknown(Refusal::new(Code::TimedOut, detail))),
-                );
+                return AfterCommit::Finish(Err(Error::Unknown(Refusal::new(
+                    Code::TimedOut,
+                    detail,
+                ))));
             }
-            // `unknown_stream` may refer only to a snapshot stream, so retry with a newer catalog.
+            // `unknown_stream` may refer only to a snapshot stream.
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::UnknownStream)
-                    && cx.now < deadline =>
+                    && has_time =>
             {
-                if let Some(Operation { work: Work::Catalog(work), .. }) =
-                    self.operations.get_mut(&key)
-                {
-                    work.read_version = None;
-                }
+                *read_version = None;
             }
-            Err(error) => return self.finish_operation(key, Err(explain(error))),
+            Err(error) => return AfterCommit::Finish(Err(explain(error))),
         }
-        self.ready.insert(Item::Operation(key));
-    }
-}
-
-fn deletion_of(operations: &mut BTreeMap<Key, Operation>, key: Key) -> Option<&mut Deletion> {
-    match &mut operations.get_mut(&key)?.work {
-        Work::Catalog(CatalogWork { want: Want::Delete(deletion), .. }) => Some(deletion),
-        _ => None,
+        AfterCommit::Continue
     }
 }
 

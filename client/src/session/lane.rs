@@ -20,11 +20,13 @@ pub(super) mod state;
 use common::{Code, Cx};
 
 use self::state::{Bound, Element, Lane, Turn};
-use super::LANES_MAX;
 use super::ids::{Item, Key, LaneId, Owner};
 use super::results::Response;
 use super::state::Session;
 use crate::Error;
+
+/// The limit on a session's open lanes.
+const LANES_MAX: usize = 4096;
 
 pub(super) fn broken(lane: LaneId) -> Error {
     let detail = format!("an earlier commit of lane {} failed", lane.0);

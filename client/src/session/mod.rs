@@ -46,6 +46,7 @@ pub(crate) mod caller;
 mod catalog;
 mod cluster;
 mod commit;
+mod completion;
 mod deletion;
 mod ids;
 mod lane;
@@ -70,7 +71,7 @@ use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, ReadRows, Refused};
 use common::{
     Code, Cx, DequeMap, Endpoint, Epoch, InjectedBug, NodeId, Peer, RequestId, Role, StreamId,
-    Time, Timer, Version, WallTime,
+    Time, Timer, Version,
 };
 
 use self::alarms::{Alarms, TICK};
@@ -78,6 +79,7 @@ use self::call_start::CallStart;
 use self::catalog::state::{CatalogFollower, Want};
 use self::cluster::{Cluster, Learned, REQUEST_NUMBERS};
 use self::commit::batch_limit::BatchLimit;
+pub use self::completion::{Answer, Completion};
 pub use self::ids::{CallId, LaneId, PullerId};
 use self::ids::{Item, Key, Owner};
 use self::operation::state::Work;
@@ -85,13 +87,12 @@ pub use self::pull::state::PullFrom;
 use self::request::state::Ask;
 pub(crate) use self::results::Response;
 pub use self::results::{Committed, Enforced, Pulled, TrimState};
-use self::retention::state::RetentionFollower;
+use self::retention::follower::RetentionFollower;
 pub use self::retention::state::{CursorStart, NewCursor};
 use self::shared_read::state::SharedReads;
 pub use self::state::Session;
 use self::state::{Task, Waiting};
 use self::window::Window;
-pub use crate::released::{Answer, Completion};
 use crate::{Error, Transaction};
 
 /// The queue of waiting calls holds at most this many times `client_in_flight_max`.
@@ -101,8 +102,6 @@ const WAITING_CALLS_FACTOR: u64 = 8;
 const PUMP_ROUNDS_MAX: u32 = 4;
 /// The default limit on a session's open pullers.
 const PULLERS_MAX: usize = 1024;
-/// The limit on a session's open lanes.
-const LANES_MAX: usize = 4096;
 
 /// An event that the shell reports to its session.
 #[derive(Debug)]
@@ -151,7 +150,6 @@ impl Session {
             pullers_max: PULLERS_MAX,
             catalog: CatalogFollower::default(),
             retention: RetentionFollower::default(),
-            serves_since: (WallTime(0), Time::ZERO),
             newest: None,
             seen: Version::ZERO,
             last_read: (Epoch::ZERO, Version::ZERO),
@@ -508,7 +506,7 @@ impl Session {
             Learned::Nothing => {}
             Learned::Change => self.reroute(cx),
             Learned::Epoch => {
-                self.serves_since = (cx.wall, cx.now);
+                self.retention.serves_since = (cx.wall, cx.now);
                 // Older versions have left the conflict window with the jump (I5).
                 if self.newest.is_some_and(|(version, _)| version <= recovery_version) {
                     self.newest = None;

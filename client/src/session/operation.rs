@@ -9,20 +9,23 @@
 //! ```
 
 pub(super) mod state;
+pub(super) mod step;
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use common::message::{Located, Message, Place};
 use common::{Code, Cx, Mark, Refusal, StreamId, Time, Version};
 
 use self::state::{Operation, TrimWork, Work};
+use self::step::{AfterCommit, Step};
 use super::catalog::needs_replica;
 use super::catalog::state::{CatalogWork, Want};
 use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
 use super::request::{DAMAGED_REPLIES_MAX, unexpected};
 use super::results::{Response, TrimState};
-use super::retention::state::Source;
+use super::retention::follower::Source;
 use super::state::{Session, Task};
 use crate::{Error, Transaction};
 
@@ -58,20 +61,73 @@ impl Session {
 
     /// Runs the next step. Returns `false` if a log server that it needs is not connected.
     pub(super) fn place_operation(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let Some(operation) = self.operations.get(&key) else { return true };
+        let Some(operation) = self.operations.get_mut(&key) else { return true };
         if operation.is_asking {
             return true;
         }
-        match &operation.work {
+        match operation.work {
             Work::Trim(_) => self.place_trim(cx, key),
-            Work::Locate { stream, place } => self.place_locate(cx, key, *stream, *place),
-            Work::Retention(_) => self.place_retention(cx, key),
+            Work::Locate { stream, place } => self.place_locate(cx, key, stream, place),
+            Work::Retention(ref mut work) => {
+                let step = work.next_step(cx, &mut self.retention, &self.cluster);
+                self.take_step(cx, key, step)
+            }
             Work::Describe { .. } => self.place_describe(cx, key),
             Work::Catalog(_) => {
                 self.place_catalog(cx, key);
                 true
             }
         }
+    }
+
+    /// Returns as [`Session::place_operation`].
+    pub(super) fn take_step(&mut self, cx: &mut Cx<'_>, key: Key, step: Step) -> bool {
+        match step {
+            Step::Finish(result) => self.finish_operation(key, result),
+            Step::Ask(ask) => self.ask_for_operation(cx, key, ask),
+            Step::Commit(transaction, read_version) => {
+                self.commit_for_operation(cx, key, transaction, read_version)
+            }
+            Step::FollowLedger(version) => self.follow_ledger(cx, version),
+            Step::Wait => return false,
+            Step::Locate(stream, place) => return self.place_locate(cx, key, stream, place),
+            Step::Trim(trim) => {
+                self.operations.get_mut(&key).expect("it has taken a step").work = Work::Trim(trim);
+                return self.place_trim(cx, key);
+            }
+        }
+        true
+    }
+
+    pub(super) fn handle_operation_committed(
+        &mut self,
+        cx: &mut Cx<'_>,
+        key: Key,
+        result: Result<Response, Error>,
+    ) {
+        let Some(operation) = self.operations.get_mut(&key) else { return };
+        operation.is_asking = false;
+        operation.is_committing = false;
+        let next = match &mut operation.work {
+            Work::Catalog(work) => work.handle_verdict(result, cx.now < operation.deadline),
+            Work::Retention(work) => {
+                // The alarm may have passed during the commit.
+                self.alarms.set(Item::Operation(key), operation.deadline.max(cx.now));
+                work.handle_verdict(cx, result)
+            }
+            other => panic!("{other:?} commits nothing"),
+        };
+        match next {
+            AfterCommit::Finish(result) => return self.finish_operation(key, result),
+            AfterCommit::Retry => return self.retry_operation(cx, key),
+            AfterCommit::Continue => {}
+            AfterCommit::ContinueWithNewDeadline => {
+                operation.deadline = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
+                self.alarms.set(Item::Operation(key), operation.deadline);
+            }
+            AfterCommit::Trim(trim) => operation.work = Work::Trim(trim),
+        }
+        self.ready.insert(Item::Operation(key));
     }
 
     fn place_trim(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
@@ -100,19 +156,13 @@ impl Session {
         };
         let (stream, through) = (*stream, *through);
         let answer = enforced.take().map_or(Response::Trimmed(state), Response::Enforced);
-        self.note_trimmed(stream, through.min(state.through));
+        self.retention.note_trimmed(stream, through.min(state.through));
         self.finish_operation(key, Ok(answer));
         true
     }
 
     /// Asks the stream's first replica, and the next one after each that was damaged.
-    pub(super) fn place_locate(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        stream: StreamId,
-        place: Place,
-    ) -> bool {
+    fn place_locate(&mut self, cx: &mut Cx<'_>, key: Key, stream: StreamId, place: Place) -> bool {
         let operation = &self.operations[&key];
         let mut holders = self.cluster.holders(stream).into_iter().cycle();
         let Some(at) = holders.nth(operation.damage_count as usize) else { return false };
@@ -157,7 +207,7 @@ impl Session {
     }
 
     /// Commits a change that the operation has decided at `read_version`.
-    pub(super) fn commit_for_operation(
+    fn commit_for_operation(
         &mut self,
         cx: &mut Cx<'_>,
         key: Key,
@@ -231,8 +281,8 @@ impl Session {
                 let Located { through, next_offset, .. } = located;
                 return self.finish_operation(key, Ok(Response::Located { through, next_offset }));
             }
-            (Work::Retention(_), Reply::Message(Message::ReadVersionReply(reply))) => {
-                self.handle_ledger_read_version(key, reply.version);
+            (Work::Retention(work), Reply::Message(Message::ReadVersionReply(reply))) => {
+                work.handle_read_version(&self.retention, reply.version);
             }
             (Work::Retention(work), Reply::Message(Message::Located(located))) => {
                 work.located.push(located.through);

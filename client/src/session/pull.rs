@@ -40,9 +40,8 @@ use std::sync::Arc;
 use common::message::{Message, Pulling};
 use common::{Class, Code, Cx, Endpoint, Filter, NodeId, Refusal, StreamId, Version};
 
-use self::changes::Watch;
 use self::start_check::{Past, StartCheck};
-use self::state::{Asked, Group, PullFrom, Puller, Waiter};
+use self::state::{Asked, Group, PullFrom, Puller, Waiter, Watch};
 use super::ids::{CallId, Item, Key, Owner, PullerId};
 use super::request::state::{Ask, Reply};
 use super::request::unexpected;

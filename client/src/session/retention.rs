@@ -14,7 +14,9 @@
 //! - Above `ledger_records_max`, a session looks up the entries of each call at a node instead.
 
 mod decide;
+pub(super) mod follower;
 pub(super) mod state;
+mod steps;
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -22,37 +24,17 @@ use std::sync::Arc;
 
 use common::ages::VersionAges;
 use common::internal::{LedgerReplica, LedgerScope};
-use common::message::{Place, ReadLedger, StreamState};
-use common::retention::{CHANGES_MAX, Change, Cursor, Policy, Subject};
-use common::{Code, Cx, Mark, RequestId, StreamId, Version, WallTime};
+use common::message::StreamState;
+use common::retention::Policy;
+use common::{Code, Cx, Mark, StreamId, Version, WallTime};
 
-use self::state::{Clock, NewCursor, Outcome, RetentionFollower, RetentionWork, Source, Want};
+use self::state::{Clock, NewCursor, RetentionWork, Want};
 use super::ids::{CallId, Item, Key};
-use super::operation::state::{Operation, TrimWork, Work};
+use super::operation::state::{Operation, Work};
 use super::pull::state::{PullFrom, Waiter};
-use super::request::state::Ask;
-use super::results::{Enforced, Pulled, Response};
+use super::results::Pulled;
 use super::state::{Session, Task};
-use crate::{Error, Transaction};
-
-/// The most attempts of one call. Each conflict means that another change of the stream has committed.
-const ATTEMPTS_MAX: u32 = 1024;
-/// The most entries that one call rewrites.
-const AGAIN_MAX: usize = 64;
-const _: () = assert!(AGAIN_MAX <= CHANGES_MAX, "they are one transaction");
-/// Entries are rewritten only when the stale records outnumber both the entries and this.
-const STALE_MIN: u64 = 256;
-
-/// The next step of a call.
-enum Decision {
-    Answer(Result<Response, Error>),
-    Ask(Ask),
-    Locate(StreamId, Place),
-    Commit(Vec<Change>, Outcome),
-    Trim(StreamId, Version, Option<Enforced>),
-    /// No replica is connected.
-    Wait,
-}
+use crate::Error;
 
 impl Session {
     /// Creates a cursor: from here on the stream is not trimmed above it.
@@ -169,8 +151,7 @@ impl Session {
 
     /// `None` if the copy was dropped since [`Session::read_ledger`] responded with `version`.
     pub(crate) fn ledger_through(&self, version: Version) -> Option<&LedgerReplica> {
-        let RetentionFollower { ledger, through, is_complete, .. } = &self.retention;
-        (*is_complete && *through >= version).then_some(ledger)
+        self.retention.complete_through(version)
     }
 
     /// See [`LedgerReplica::take_changed`].
@@ -219,85 +200,12 @@ impl Session {
         self.submit(cx, call, Task::Operation(Work::Retention(Box::new(work))));
     }
 
-    fn retention_work(&mut self, key: Key) -> &mut RetentionWork {
-        match self.operations.get_mut(&key) {
-            Some(Operation { work: Work::Retention(work), .. }) => work,
-            other => panic!("{key:?} is not about retention: {other:?}"),
-        }
-    }
-
-    pub(super) fn place_retention(&mut self, cx: &mut Cx<'_>, key: Key) -> bool {
-        let work = self.retention_work(key);
-        let (read_version, scope) = (work.read_version, work.scope());
-        if scope.is_none() {
-            self.retention.source = Source::Copy;
-        }
-        let scope = scope.filter(|_| self.retention.source == Source::Nodes);
-        let (begun, is_served) = (self.retention.begun, scope.is_some());
-        let work = self.retention_work(key);
-        work.excerpt.take_if(|_| !is_served || read_version.is_none());
-        let served = match work.excerpt.as_ref().map(|excerpt| excerpt.to_ledger()).transpose() {
-            Ok(served) => served,
-            Err(refusal) => {
-                self.finish_operation(key, Err(refusal.into()));
-                return true;
-            }
-        };
-        let decision = match (read_version, scope) {
-            _ if !is_served && !self.retention.has_begun => self.begin_ledger(),
-            (None, _) => {
-                self.retention_work(key).asked_under = begun;
-                Decision::Ask(Ask::ReadVersion)
-            }
-            (Some(at_least), Some(scope)) if served.is_none() => {
-                let read = ReadLedger { request: RequestId::ZERO, at_least, scope };
-                Decision::Ask(Ask::Ledger(Box::new(read)))
-            }
-            (Some(read_version), None) if self.retention.through < read_version => {
-                self.follow_ledger(cx, read_version);
-                return true;
-            }
-            (Some(read_version), _) => self.decide(cx, key, served.as_ref(), read_version),
-        };
-        match decision {
-            Decision::Answer(result) => self.finish_operation(key, result),
-            Decision::Wait => return false,
-            Decision::Locate(stream, place) => return self.place_locate(cx, key, stream, place),
-            Decision::Ask(ask) => self.ask_for_operation(cx, key, ask),
-            Decision::Commit(changes, outcome) => {
-                self.commit_changes(cx, key, served.as_ref(), (&changes, outcome))
-            }
-            Decision::Trim(stream, through, enforced) => {
-                let operation = self.operations.get_mut(&key).expect("it was just looked at");
-                operation.work = Work::Trim(TrimWork::new(stream, through, enforced));
-                return self.place_operation(cx, key);
-            }
-        }
-        true
-    }
-
-    /// Requests the trim position of the ledger's stream.
-    fn begin_ledger(&self) -> Decision {
-        match self.cluster.holders(StreamId::RETENTION).first().copied() {
-            Some(at) => Decision::Ask(Ask::Describe { at, streams: vec![StreamId::RETENTION] }),
-            None => Decision::Wait,
-        }
-    }
-
-    /// Starts reading the ledger at a replica's trim position. Every entry lies between that and any read
-    /// version requested from now on. Earlier read versions lack this guarantee, so they are discarded.
+    /// Every entry lies between the trim position and any read version requested from now on. Earlier read
+    /// versions lack this guarantee, so they are discarded.
     pub(super) fn handle_ledger_described(&mut self, cx: &Cx<'_>, state: &StreamState) {
-        if !self.retention.has_begun
-            && self.is_too_large(cx, state.next_offset.0 - state.first_offset.0)
-        {
-            self.retention.source = Source::Nodes;
-        }
-        if self.retention.has_begun || self.retention.source == Source::Nodes {
+        if !self.retention.begin(cx, &self.cluster, state) {
             return;
         }
-        self.retention.has_begun = true;
-        self.retention.begun += 1;
-        self.retention.through = state.trimmed_through;
         for operation in self.operations.values_mut() {
             if let Work::Retention(work) = &mut operation.work
                 && !operation.is_committing
@@ -307,126 +215,7 @@ impl Session {
         }
     }
 
-    /// Whether lookups should replace a copy of so many records.
-    fn is_too_large(&self, cx: &Cx<'_>, record_count: u64) -> bool {
-        self.retention.source == Source::SmallCopy
-            && record_count > cx.knobs.ledger_records_max
-            && self.cluster.serves_prefixes()
-    }
-
-    /// For its own copy, it accepts a read version only if it was requested after that copy's start became
-    /// known.
-    pub(super) fn handle_ledger_read_version(&mut self, key: Key, version: Version) {
-        let (has_begun, begun) = (self.retention.has_begun, self.retention.begun);
-        let is_served = self.retention.source == Source::Nodes;
-        let work = self.retention_work(key);
-        // The located versions may belong to an older policy.
-        work.located.clear();
-        if is_served || (has_begun && work.asked_under == begun) {
-            work.read_version = Some(version);
-        }
-    }
-
-    fn commit_changes(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        served: Option<&LedgerReplica>,
-        (changes, outcome): (&[Change], Outcome),
-    ) {
-        let mut transaction = Transaction::new();
-        let work = self.retention_work(key);
-        let read_version = work.read_version.expect("the ledger is known through it");
-        let to_record = match work.want {
-            Want::ManagedPolicy(_) | Want::ManagedTrim { .. } | Want::Enforce(..) | Want::Tidy => {
-                Change::to_managed_record
-            }
-            _ => Change::to_record,
-        };
-        let is_tidy = matches!(work.want, Want::Tidy);
-        let is_copy = is_tidy || matches!(work.want, Want::Trim { .. } | Want::ManagedTrim { .. });
-        work.outcome = Some(outcome);
-        for change in changes {
-            let mut record = to_record(change);
-            if let Subject::Cursor(name) = &change.subject
-                && is_copy
-            {
-                let mut tags = served.unwrap_or(&self.retention.ledger).tags(change.stream, name);
-                tags.is_after_trim &= is_tidy;
-                record = tags.add_to(record);
-            }
-            transaction.record(StreamId::RETENTION, &record);
-        }
-        self.commit_for_operation(cx, key, transaction, read_version);
-    }
-
-    /// Handles the verdict of a retention change.
-    pub(super) fn handle_retention_committed(
-        &mut self,
-        cx: &mut Cx<'_>,
-        key: Key,
-        result: Result<Response, Error>,
-    ) {
-        // The alarm may have passed while the commit was waited for.
-        let deadline = self.operations[&key].deadline;
-        self.alarms.set(Item::Operation(key), deadline.max(cx.now));
-        let work = self.retention_work(key);
-        let (stream, outcome) = (work.stream, work.outcome.take());
-        work.attempts += 1;
-        let committed = match result {
-            Ok(Response::Committed(committed)) => committed,
-            Ok(other) => panic!("{other:?} answers no commit"),
-            Err(error)
-                if matches!(error.code(), Code::Conflict | Code::TooOld)
-                    && work.attempts < ATTEMPTS_MAX =>
-            {
-                cx.mark(Mark::RetentionConflict);
-                // The decision may be outdated, so make it again.
-                work.read_version = None;
-                work.located.clear();
-                if error.code() == Code::TooOld {
-                    return self.retry_operation(cx, key);
-                }
-                // A conflict means that another client made progress, so no backoff is needed.
-                self.ready.insert(Item::Operation(key));
-                return;
-            }
-            Err(error) => return self.finish_operation(key, Err(error)),
-        };
-        let trim = match outcome.expect("a commit has an outcome") {
-            Outcome::Done => return self.finish_operation(key, Ok(Response::Retained)),
-            Outcome::Cursor(cursor) => {
-                let cursor = Cursor { renewed: committed.commit_time, ..cursor };
-                return self.finish_operation(key, Ok(Response::Cursor(cursor)));
-            }
-            Outcome::Again => {
-                (work.read_version, work.has_written) = (None, true);
-                self.ready.insert(Item::Operation(key));
-                return;
-            }
-            Outcome::Trim(floor) => TrimWork::new(stream, floor, None),
-            Outcome::Enforced(enforced) => TrimWork::new(stream, enforced.floor, Some(enforced)),
-        };
-        // I13: the floor is durable on all its log servers before any of them trims.
-        let operation = self.operations.get_mut(&key).expect("it was just looked at");
-        operation.work = Work::Trim(trim);
-        self.ready.insert(Item::Operation(key));
-    }
-
-    /// Records that all replicas of the stream have persisted the trim.
-    pub(super) fn note_trimmed(&mut self, stream: StreamId, through: Version) {
-        if self.retention.source == Source::Nodes {
-            return;
-        }
-        let known = self.retention.trimmed.entry(stream).or_default();
-        *known = (*known).max(through);
-        let through = *known;
-        if stream == StreamId::RETENTION && through <= self.retention.through {
-            self.retention.ledger.history.forget_through(through);
-        }
-    }
-
-    fn follow_ledger(&mut self, cx: &mut Cx<'_>, read_version: Version) {
+    pub(super) fn follow_ledger(&mut self, cx: &mut Cx<'_>, read_version: Version) {
         let puller = match self.retention.puller {
             Some(puller) => puller,
             None => {
@@ -441,11 +230,11 @@ impl Session {
 
     /// Handles the result of a ledger pull, and wakes the calls that wait for it.
     pub(super) fn handle_ledger(&mut self, cx: &mut Cx<'_>, result: Result<Pulled, Error>) {
-        let taken = result.and_then(|pulled| self.take_changes(&pulled));
+        let taken = result.and_then(|pulled| self.retention.apply(&pulled));
         let waiting = self.calls_awaiting_ledger();
         let Err(error) = taken else {
-            if self.is_too_large(cx, self.retention.ledger.history.entry_count() as u64) {
-                self.retention.source = Source::Nodes;
+            let entry_count = self.retention.ledger.history.entry_count() as u64;
+            if self.retention.switch_to_lookups(cx, &self.cluster, entry_count) {
                 self.drop_ledger(cx);
             }
             return self.ready.extend(waiting.into_iter().map(Item::Operation));
@@ -477,38 +266,8 @@ impl Session {
     }
 
     fn drop_ledger(&mut self, cx: &mut Cx<'_>) {
-        let RetentionFollower { source, begun, puller, trimmed, .. } =
-            core::mem::take(&mut self.retention);
-        self.retention = RetentionFollower { source, begun, trimmed, ..Default::default() };
-        if let Some(puller) = puller {
+        if let Some(puller) = self.retention.drop_copy() {
             self.close_puller(cx, puller);
         }
     }
-
-    fn take_changes(&mut self, pulled: &Pulled) -> Result<(), Error> {
-        for batch in &pulled.batches {
-            for delivered in batch.records()? {
-                let ledger = &mut self.retention.ledger;
-                let stream = ledger.apply(batch.version, batch.commit_time, &delivered.record)?;
-                if !ledger.contains(stream) {
-                    self.retention.trimmed.remove(&stream);
-                }
-            }
-        }
-        assert!(pulled.through >= self.retention.through, "the ledger goes backwards");
-        self.retention.through = pulled.through;
-        Ok(())
-    }
-}
-
-/// The seek targets for a policy's limits: age first, then size.
-fn places(policy: &Policy, clock: &Clock, now: WallTime) -> impl Iterator<Item = Place> {
-    let before = match clock {
-        Clock::Wall { .. } => WallTime(now.0.saturating_sub(policy.age_ms.saturating_mul(1000))),
-        // The stream's last block: it caps the floor, which would otherwise rise forever on an idle stream.
-        Clock::Measured { .. } => WallTime(u64::MAX),
-    };
-    let by_age = (policy.age_ms > 0).then_some(Place::Time(before));
-    let by_bytes = (policy.bytes > 0).then_some(Place::Bytes(policy.bytes));
-    by_age.into_iter().chain(by_bytes)
 }

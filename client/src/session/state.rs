@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use common::{DequeMap, Endpoint, Epoch, RequestId, Time, Version, WallTime};
+use common::{DequeMap, Endpoint, Epoch, RequestId, Time, Version};
 
 use super::alarms::Alarms;
 use super::call_start::CallStart;
@@ -11,17 +11,17 @@ use super::catalog::state::CatalogFollower;
 use super::cluster::Cluster;
 use super::commit::batch_limit::BatchLimit;
 use super::commit::state::Commit;
+use super::completion::Completion;
 use super::ids::{CallId, Item, Key, LaneId, PullerId};
 use super::lane::state::Lane;
 use super::operation::state::{Operation, Work};
 use super::pull::state::Puller;
 use super::request::state::{Ask, Request};
 use super::results::Response;
-use super::retention::state::RetentionFollower;
+use super::retention::follower::RetentionFollower;
 use super::shared_read::state::SharedReads;
 use super::window::Window;
 use crate::Error;
-use crate::released::Completion;
 use crate::transaction::Sealed;
 
 /// A client's session with a cluster.
@@ -52,8 +52,6 @@ pub struct Session {
     pub(super) pullers_max: usize,
     pub(super) catalog: CatalogFollower,
     pub(super) retention: RetentionFollower,
-    /// When this session heard of the epoch that serves.
-    pub(super) serves_since: (WallTime, Time),
     /// The newest version that is known durable everywhere, and when that became known.
     pub(super) newest: Option<(Version, Time)>,
     /// The highest version ever known to be durable everywhere, in any epoch.

@@ -4,6 +4,7 @@ use common::catalog::Entry;
 use common::internal::CatalogReplica;
 use common::{Cx, StreamId, Version};
 
+use super::catalog_work;
 use super::state::Extent;
 use crate::Error;
 use crate::session::ids::{Item, Key};
@@ -68,7 +69,7 @@ impl Session {
         if let Err(error) = taken {
             self.close_catalog_puller(cx);
             for key in waiting {
-                let work = self.catalog_work(key);
+                let work = catalog_work(&mut self.operations, key);
                 // A call with an excerpt has waited only for the sake of the pullers.
                 match work.read_version.zip(work.excerpt.as_ref().map(|of| of.through)) {
                     Some((read_version, through)) => {

@@ -15,7 +15,7 @@ pub(in crate::session) struct Deletion {
     pub(super) entries: Vec<Entry>,
     pub(super) is_committed: bool,
     /// Whether the open commit is a probe.
-    pub(super) is_probing: bool,
+    pub(in crate::session) is_probing: bool,
     /// Where the probe was last sent.
     pub(super) target: Option<(Endpoint, Epoch)>,
     /// The proxies that have responded in this round.

@@ -3,29 +3,15 @@
 //! Its groups have no streams of their own: each is a log server, and together they hold every stream. A
 //! response with ids counts as an empty batch at its watermark, so that it is merged like any other.
 
-use std::collections::BTreeMap;
-
 use common::internal::FeatureLevel;
 use common::message::{Changes, FindChanges};
 use common::{Code, Cx, Endpoint, Epoch, RequestId, StreamId, Version, WallTime};
 
-use super::state::{Group, Puller};
+use super::state::{Group, Puller, Watch};
 use crate::session::ids::PullerId;
 use crate::session::request::state::Ask;
 use crate::session::state::Session;
 use crate::{Batch, Error};
-
-/// What such a puller asks for, and what it has learned.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Watch {
-    pub(super) prefix: String,
-    /// That of the view in which its groups were formed.
-    pub(super) epoch: Epoch,
-    /// Each has records at or below its version.
-    changed: BTreeMap<StreamId, Version>,
-    /// Any stream may have records through this version.
-    unknown_through: Version,
-}
 
 impl Session {
     /// See [`Reader::changes`](crate::handle::Reader::changes).

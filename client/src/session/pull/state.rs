@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use common::{Backoff, Code, Endpoint, Filter, Offset, StreamId, Version};
+use common::{Backoff, Code, Endpoint, Epoch, Filter, Offset, StreamId, Version};
 
-use super::changes::Watch;
 use super::start_check::{Past, StartCheck};
 use crate::session::ids::{CallId, Key};
 use crate::session::results::Pulled;
@@ -179,6 +178,18 @@ pub(in crate::session) struct Puller {
     pub(in crate::session) past: Past,
     /// It knows the deletions that the session's calls have seen.
     pub(in crate::session) knows_deletions: bool,
+}
+
+/// What a puller of changes asks for, and what it has learned.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Watch {
+    pub(super) prefix: String,
+    /// That of the view in which its groups were formed.
+    pub(super) epoch: Epoch,
+    /// Each has records at or below its version.
+    pub(super) changed: BTreeMap<StreamId, Version>,
+    /// Any stream may have records through this version.
+    pub(super) unknown_through: Version,
 }
 
 impl Puller {

@@ -3,37 +3,47 @@
 use core::time::Duration;
 
 use common::internal::LedgerReplica;
+use common::message::Place;
 use common::retention::{
-    CHANGES_MAX, CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Retention,
+    CHANGES_MAX, CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry, Policy, Retention,
 };
 use common::{Code, Cx, InjectedBug, Mark, StreamId, Version, WallTime};
 
+use super::follower::RetentionFollower;
 use super::state::{Clock, CursorStart, NewCursor, Outcome, RetentionWork, Want};
-use super::{AGAIN_MAX, Decision, STALE_MIN, places};
 use crate::Error;
-use crate::session::ids::Key;
 use crate::session::results::{Enforced, Response};
-use crate::session::state::Session;
 
-impl Session {
-    /// Without `served`, it decides on the session's own copy.
+/// The most entries that one call rewrites.
+const AGAIN_MAX: usize = 64;
+const _: () = assert!(AGAIN_MAX <= CHANGES_MAX, "they are one transaction");
+/// Entries are rewritten only when the stale records outnumber both the entries and this.
+const STALE_MIN: u64 = 256;
+
+pub(super) enum Decision {
+    Answer(Result<Response, Error>),
+    Locate(StreamId, Place),
+    Commit(Vec<Change>, Outcome),
+    Trim(StreamId, Version, Option<Enforced>),
+}
+
+impl RetentionFollower {
+    /// Without `served`, it decides on this copy.
     pub(super) fn decide(
         &mut self,
         cx: &mut Cx<'_>,
-        key: Key,
+        work: &mut RetentionWork,
         served: Option<&LedgerReplica>,
         read_version: Version,
     ) -> Decision {
-        let stream = self.retention_work(key).stream;
-        let ledger = served.unwrap_or(&self.retention.ledger);
+        let stream = work.stream;
+        let ledger = served.unwrap_or(&self.ledger);
         let (stored, entry) = (ledger.stored(stream), ledger.inherited(stream));
-        let work = self.retention_work(key);
         // The policy may have changed during a lookup, and a result for one limit does not fit another.
         if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
             work.located.clear();
         }
         let RetentionWork { want, located, has_written, excerpt, .. } = work.clone();
-        let ledger = served.unwrap_or(&self.retention.ledger);
         let no_cursor = |name: &str| {
             let error =
                 Error::new(Code::UnknownCursor, format!("{stream} has no cursor named {name:?}"));
@@ -46,7 +56,7 @@ impl Session {
                     Response::Ledger(excerpt)
                 }
                 None => {
-                    self.retention.is_complete = true;
+                    self.is_complete = true;
                     Response::ReadVersion(read_version)
                 }
             })),
@@ -121,7 +131,7 @@ impl Session {
 
     /// Drops overdue cursors with `Expiry::Drop`, and raises the floor as far as the others allow (I13). The
     /// cluster was unavailable before the epoch began, so a lease runs from that time at the earliest.
-    pub(super) fn decide_enforce(
+    fn decide_enforce(
         &self,
         cx: &mut Cx<'_>,
         stream: StreamId,
@@ -170,13 +180,13 @@ impl Session {
         if !changes.is_empty() {
             return Decision::Commit(changes, Outcome::Enforced(enforced));
         }
-        if self.retention.trimmed.get(&stream).is_some_and(|done| *done >= floor) {
+        if self.trimmed.get(&stream).is_some_and(|done| *done >= floor) {
             return Decision::Answer(Ok(Response::Enforced(enforced)));
         }
         Decision::Trim(stream, floor, Some(enforced))
     }
 
-    pub(super) fn is_lease_over(
+    fn is_lease_over(
         &self,
         cx: &Cx<'_>,
         clock: &Clock,
@@ -191,7 +201,7 @@ impl Session {
             }
             Clock::Measured { ages, served_for } => {
                 let lease = Duration::from_millis(cursor.lease_ms);
-                let renewed = self.retention.ledger.renewed_by(stream, name);
+                let renewed = self.ledger.renewed_by(stream, name);
                 !lease.is_zero()
                     && cx.now.since(epoch_time).min(*served_for) > lease
                     && renewed.is_some_and(|version| version <= ages.older_than(lease))
@@ -201,10 +211,10 @@ impl Session {
 
     /// Trims the ledger's unneeded records, first rewriting old entries that block the trim. One step per
     /// call.
-    pub(super) fn decide_tidy(&self, read_version: Version, has_written: bool) -> Decision {
-        let (ledger, history) = (&self.retention.ledger, &self.retention.ledger.history);
+    fn decide_tidy(&self, read_version: Version, has_written: bool) -> Decision {
+        let (ledger, history) = (&self.ledger, &self.ledger.history);
         let stale_max = STALE_MIN.max(history.entry_count() as u64);
-        let known = self.retention.trimmed.get(&StreamId::RETENTION).copied().unwrap_or_default();
+        let known = self.trimmed.get(&StreamId::RETENTION).copied().unwrap_or_default();
         let settled = history.settled_through(read_version).min(read_version);
         let is_worth_it = has_written || history.settled_count() > stale_max / 4;
         if is_worth_it && settled > known {
@@ -220,7 +230,7 @@ impl Session {
 }
 
 /// Checks that a cursor of this name may be created at `through`.
-pub(super) fn judge_new(
+fn judge_new(
     entry: &Retention,
     cursor_count: usize,
     name: &str,
@@ -286,4 +296,16 @@ fn decide_trim(
         moved.chain([Change::floor(stream, through)]).collect(),
         Outcome::Trim(through),
     )
+}
+
+/// The seek targets for a policy's limits: age first, then size.
+fn places(policy: &Policy, clock: &Clock, now: WallTime) -> impl Iterator<Item = Place> {
+    let before = match clock {
+        Clock::Wall { .. } => WallTime(now.0.saturating_sub(policy.age_ms.saturating_mul(1000))),
+        // The stream's last block: it caps the floor, which would otherwise rise forever on an idle stream.
+        Clock::Measured { .. } => WallTime(u64::MAX),
+    };
+    let by_age = (policy.age_ms > 0).then_some(Place::Time(before));
+    let by_bytes = (policy.bytes > 0).then_some(Place::Bytes(policy.bytes));
+    by_age.into_iter().chain(by_bytes)
 }

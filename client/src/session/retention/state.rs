@@ -1,16 +1,14 @@
-//! The state of retention operations, and the session's copy of the ledger.
+//! The state of retention operations.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::ages::VersionAges;
-use common::internal::{ConsumerCursors, LedgerReplica, LedgerScope};
+use common::internal::{ConsumerCursors, LedgerScope};
 use common::message::LedgerExcerpt;
 use common::retention::{Cursor, Expiry, Policy};
 use common::{StreamId, Version, WallTime};
 
-use crate::session::ids::PullerId;
 use crate::session::results::Enforced;
 
 /// Where a new cursor begins.
@@ -110,34 +108,6 @@ pub(super) enum Outcome {
     Enforced(Enforced),
     /// Entries were rewritten, so read the ledger again.
     Again,
-}
-
-/// Where a session finds the ledger's entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::session) enum Source {
-    /// In its own copy, as long as that is small.
-    #[default]
-    SmallCopy,
-    Nodes,
-    /// A call has needed all of it, or no node could serve a lookup.
-    Copy,
-}
-
-/// The ledger through some version.
-#[derive(Clone, Debug, Default)]
-pub(in crate::session) struct RetentionFollower {
-    pub(in crate::session) source: Source,
-    pub(super) ledger: LedgerReplica,
-    pub(super) through: Version,
-    /// Whether the ledger's trim position, where reading starts, is known.
-    pub(super) has_begun: bool,
-    /// Whether it has been read through a read version since, and so has every entry.
-    pub(super) is_complete: bool,
-    /// How many times reading has started.
-    pub(super) begun: u64,
-    pub(super) puller: Option<PullerId>,
-    /// For each stream, the trim that all replicas are known to have persisted.
-    pub(super) trimmed: BTreeMap<StreamId, Version>,
 }
 
 impl RetentionWork {
