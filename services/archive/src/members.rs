@@ -61,7 +61,8 @@ impl Members {
                 Err(ErrorKind::Owner.with(format!(
                     "{location} belongs to another copy of this cluster. Give a copy its own \
                     archive: `millrace archive fork {location} NEW`. Only if this cluster has replaced \
-                    the other, run `millrace archive transfer {location} --to {:016x}`",
+                    the other, or to undo a transfer, run \
+                    `millrace archive transfer {location} --to {:016x}`",
                     home.directory
                 )))
             }

@@ -23,7 +23,7 @@ pub(crate) enum ArchiveVerb {
     /// Moves an archive. Afterwards restart each node with the new location; the cluster copies the objects.
     #[command(after_help = "Example:\n  millrace archive move /mnt/history s3://history/orders")]
     Move(NewArchiveArgs),
-    /// Starts an archive for a copied, salvaged or rolled-back cluster. The source stays as it is.
+    /// Starts an archive for a copied, salvaged or rolled-back cluster. The source keeps its records.
     #[command(
         after_help = "Example:\n  millrace archive fork s3://history/orders s3://history/staging"
     )]
@@ -79,8 +79,8 @@ pub(crate) fn run(verb: &ArchiveVerb, output: Output) -> Result<Exit> {
                 let owner = format!("{to:016x}");
                 output.print(&json!({"archive": source.source, "owner": owner}), || {
                     format!(
-                        "{} belongs to the cluster with the directory {owner}, \
-                        unless that is a fork of its last owner",
+                        "{} belongs to the cluster with the directory {owner}. If that is a fork \
+                        of its last owner, neither archives until you transfer it back",
                         source.source
                     )
                 })
