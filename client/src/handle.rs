@@ -510,7 +510,8 @@ impl Job {
 
 impl Responder {
     /// Wakes the caller, if it still waits.
-    pub(crate) fn complete(self, result: Result<Response, Error>) {
+    #[doc(hidden)]
+    pub fn complete(self, result: Result<Response, Error>) {
         self.caller.set_result(result);
     }
 

@@ -76,7 +76,9 @@ pub mod internal {
     pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::last_cursors_catalog;
+    pub use crate::session::input::Input as SessionInput;
     pub use crate::session::request::is_not_served;
+    pub use crate::session::results::Response;
     pub use crate::snapshot::partitions::TemporaryDirectory;
     pub use crate::snapshot::space::LogSpace;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};

@@ -25,6 +25,12 @@ impl Session {
         self.handle(cx, Input::Connected { node, me, protocol: wire::PROTOCOL_MIN });
     }
 
+    /// [`Session::connected`] and [`Session::set_protocol`] in one step.
+    #[doc(hidden)]
+    pub fn connected_with(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint, protocol: u16) {
+        self.handle(cx, Input::Connected { node, me, protocol });
+    }
+
     /// Takes one event.
     pub fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
         let input = match event {

@@ -49,11 +49,12 @@ mod commit;
 mod completion;
 mod deletion;
 mod ids;
+pub(crate) mod input;
 mod lane;
 mod operation;
 mod pull;
 pub(crate) mod request;
-mod results;
+pub(crate) mod results;
 mod retention;
 mod shared_read;
 mod state;
@@ -71,7 +72,7 @@ use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, ReadRows, Refused};
 use common::{
     Code, Cx, DequeMap, Endpoint, Epoch, InjectedBug, NodeId, Peer, RequestId, Role, StreamId,
-    Time, Timer, Version,
+    Time, Version,
 };
 
 use self::alarms::{Alarms, TICK};
@@ -82,6 +83,7 @@ use self::commit::batch_limit::BatchLimit;
 pub use self::completion::{Answer, Completion};
 pub use self::ids::{CallId, LaneId, PullerId};
 use self::ids::{Item, Key, Owner};
+pub(crate) use self::input::Input;
 use self::operation::state::Work;
 pub use self::pull::state::PullFrom;
 use self::request::state::Ask;
@@ -102,27 +104,6 @@ const WAITING_CALLS_FACTOR: u64 = 8;
 const PUMP_ROUNDS_MAX: u32 = 4;
 /// The default limit on a session's open pullers.
 const PULLERS_MAX: usize = 1024;
-
-/// An event that the shell reports to its session.
-#[derive(Debug)]
-pub(crate) enum Input {
-    /// A new connection, on which this client is `me`. `protocol` is the node's highest version.
-    Connected {
-        node: Peer,
-        me: Endpoint,
-        protocol: u16,
-    },
-    Disconnected(Peer),
-    /// No node is connected, and they keep refusing this client's certificate.
-    #[cfg_attr(not(feature = "face"), expect(dead_code, reason = "only the async client has TLS"))]
-    CertificateRefused(common::Refusal),
-    Message {
-        from: Endpoint,
-        epoch: Epoch,
-        message: Message,
-    },
-    Timer(Timer),
-}
 
 impl Session {
     /// Creates a session without connections. The node of `me` names the client; the incarnation is that of
@@ -207,9 +188,8 @@ impl Session {
     }
 
     /// Takes the results of the calls that have completed, in order.
-    pub(crate) fn take_results(
-        &mut self,
-    ) -> impl Iterator<Item = (CallId, Result<Response, Error>)> {
+    #[doc(hidden)]
+    pub fn take_results(&mut self) -> impl Iterator<Item = (CallId, Result<Response, Error>)> {
         self.done.drain(..)
     }
 
@@ -406,14 +386,9 @@ impl Session {
         self.cluster.set_protocol(node, protocol);
     }
 
-    /// [`Session::connected`] and [`Session::set_protocol`] in one step.
-    #[doc(hidden)]
-    pub fn connected_with(&mut self, cx: &mut Cx<'_>, node: Peer, me: Endpoint, protocol: u16) {
-        self.handle(cx, Input::Connected { node, me, protocol });
-    }
-
     /// Takes one event.
-    pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) {
+    #[doc(hidden)]
+    pub fn handle(&mut self, cx: &mut Cx<'_>, input: Input) {
         match input {
             Input::Connected { node, me, protocol } => {
                 self.handle_connected(cx, node, me, protocol)

@@ -49,7 +49,7 @@ pub struct TrimState {
 
 /// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Response {
+pub enum Response {
     Committed(Committed),
     ReadVersion(Version),
     Pulled(Pulled),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use archive::Archiver;
 use archive::internal::{Home, Location, Member};
 use client::handle::SessionHandle;
-use client::session::Answer;
+use client::internal::Response;
 use common::{NodeId, Prng, Version};
 
 use super::bucket::LOCATION;
@@ -63,7 +63,7 @@ impl Archive {
     /// The archiver of a copy of the cluster, in which all streams were emptied.
     pub(super) fn start_clone(self: Rc<Self>, tasks: &mut Tasks, session: SessionHandle) {
         tasks.alter = |answer| {
-            let Answer::Described(states) = answer else { return };
+            let Response::Described(states) = answer else { return };
             for state in states.iter_mut().filter(|state| !state.stream.is_system()) {
                 state.first_offset = state.next_offset;
                 state.trimmed_through = state.trimmed_through.max(state.last_version);

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::handle::{Jobs, Responder, SessionHandle};
-use client::session::{Answer, CallId, Completion, Session};
+use client::internal::Response;
+use client::session::{CallId, Session};
 use common::{Cx, Epoch, Output, Prng, Role, Time, Timer};
 use futures_util::{FutureExt, StreamExt};
 
@@ -23,7 +24,7 @@ const ROUNDS_MAX: u32 = 10_000;
 pub(crate) struct Tasks {
     pub(crate) executor: Rc<Executor>,
     /// Changes each result before its task gets it.
-    pub(crate) alter: fn(&mut Answer),
+    pub(crate) alter: fn(&mut Response),
     /// Whether commits that are ready together may share a request, as in the async client.
     pub(crate) has_bursts: bool,
     jobs: Jobs,
@@ -54,9 +55,9 @@ impl Tasks {
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>, session: &mut Session, on_call: impl Fn()) {
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "tasks call their session in a busy loop");
-            for Completion { call, mut result } in session.drain() {
+            for (call, mut result) in session.take_results() {
                 result.iter_mut().for_each(self.alter);
-                self.calls.remove(&call).expect("a call completes once").respond(result);
+                self.calls.remove(&call).expect("a call completes once").complete(result);
                 on_call();
             }
             if !self.executor.run(cx.now, cx.wall) && round > 0 {

@@ -3,10 +3,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use client::Error;
 use client::Transaction;
-use client::session::{Answer, CallId, Completion, Session};
-use common::wire::Envelope;
-use common::{Cx, Epoch, Event, Knobs, NodeId, Peer, Role, StreamId, Timer};
+use client::internal::{Response, SessionInput};
+use client::session::{CallId, Session};
+use common::wire::{Envelope, PROTOCOL_MIN};
+use common::{Cx, Epoch, Knobs, NodeId, Peer, Role, StreamId, Timer};
 use sequencer::leader::Topology;
 
 use super::{Load, RECORD_BYTES};
@@ -54,25 +56,27 @@ impl Process for Caller {
         match input {
             Input::Boot => step.out.push(Effect::Dial(self.proxy)),
             Input::Connected { node, me } => {
-                self.session.connected(cx, node, me.endpoint(Role::Client));
+                let me = me.endpoint(Role::Client);
+                self.session
+                    .handle(cx, SessionInput::Connected { node, me, protocol: PROTOCOL_MIN });
                 if node.node == self.proxy {
                     self.session.read_version(cx, self.last_call);
                 }
             }
             Input::Message(envelope) => {
                 let Envelope { from, epoch, message, .. } = *envelope;
-                self.session.step(cx, Event::Message { from, epoch, message });
+                self.session.handle(cx, SessionInput::Message { from, epoch, message });
             }
             Input::Timer(START) => self.call(cx),
-            Input::Timer(key) => self.session.step(cx, Event::Timer(key.timer)),
+            Input::Timer(key) => self.session.handle(cx, SessionInput::Timer(key.timer)),
             other => self.calls.borrow_mut().failure = Some(format!("{me:?}: {other:?}")),
         }
-        let completions: Vec<Completion> = self.session.drain().collect();
-        for completion in completions {
+        let completions: Vec<_> = self.session.take_results().collect();
+        for (_, result) in completions {
             step.out.extend(self.other_nodes.drain(..).map(Effect::Dial));
-            self.handle_completion(cx, completion);
+            self.handle_completion(cx, result);
         }
-        if let Some(refused) = self.session.drain().next() {
+        if let Some(refused) = self.session.take_results().next() {
             self.calls.borrow_mut().failure = Some(format!("{me:?}: {refused:?}"));
         }
         step.out.extend(out.into_iter().map(|output| session_effect(&self.session, me, output)));
@@ -94,10 +98,10 @@ impl Caller {
         }
     }
 
-    fn handle_completion(&mut self, cx: &mut Cx<'_>, completion: Completion) {
+    fn handle_completion(&mut self, cx: &mut Cx<'_>, result: Result<Response, Error>) {
         let mut calls = self.calls.borrow_mut();
-        match completion.result {
-            Ok(Answer::Created(stream)) => calls.streams.push(stream),
+        match result {
+            Ok(Response::Created(stream)) => calls.streams.push(stream),
             Ok(_) => calls.completed += 1,
             Err(error) => {
                 calls.failure = Some(format!("a call of {} failed: {error}", cx.me.node));

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use client::session::{CallId, Completion, Session};
+use client::Error;
+use client::internal::{Response, SessionInput};
+use client::session::{CallId, Session};
 use common::message::{Message, ReadVersionReply};
 use common::wire::Envelope;
-use common::{
-    Cx, Endpoint, Epoch, Event, Knobs, NodeId, Output, Peer, Prng, Role, StreamId, Time, Timer,
-};
+use common::{Cx, Endpoint, Epoch, Knobs, NodeId, Output, Peer, Prng, Role, StreamId, Time, Timer};
 
 use super::consumer::Consumer;
 use super::writer::Writer;
@@ -208,12 +208,12 @@ impl Actor {
         }
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "answers that lead to calls without end");
-            let answers: Vec<Completion> = self.io.session.drain().collect();
+            let answers: Vec<_> = self.io.session.take_results().collect();
             if answers.is_empty() {
                 break;
             }
-            for answer in answers {
-                self.take(&mut cx, answer);
+            for (call, result) in answers {
+                self.take(&mut cx, call, result);
             }
         }
         for output in &out {
@@ -237,7 +237,7 @@ impl Actor {
         self.io.tell_open();
     }
 
-    fn take(&mut self, cx: &mut Cx<'_>, Completion { call, result }: Completion) {
+    fn take(&mut self, cx: &mut Cx<'_>, call: CallId, result: Result<Response, Error>) {
         match self.io.close(call) {
             None => self.io.broken(format!("{call:?} was answered twice: {result:?}")),
             Some(Caller::Writer) => {
@@ -281,7 +281,7 @@ impl Actor {
             Timer(number) if number >= REDIAL => {
                 self.io.effects.push(Effect::Dial(NodeId(u64::from(number - REDIAL))));
             }
-            timer => self.io.session.step(cx, Event::Timer(timer)),
+            timer => self.io.session.handle(cx, SessionInput::Timer(timer)),
         }
     }
 }
@@ -293,11 +293,12 @@ impl Process for Actor {
             Input::Boot => actor.begin(now),
             Input::Connected { node, me } => {
                 let protocol = actor.io.shared.borrow().protocol_of(me.incarnation);
-                actor.io.session.connected_with(cx, node, me.endpoint(Role::Client), protocol);
+                let me = me.endpoint(Role::Client);
+                actor.io.session.handle(cx, SessionInput::Connected { node, me, protocol });
             }
             Input::DialFailed(node) => actor.redial(now, node),
             Input::PeerDown(peer) => {
-                actor.io.session.step(cx, Event::PeerDown(peer));
+                actor.io.session.handle(cx, SessionInput::Disconnected(peer));
                 actor.redial(now, peer.node);
             }
             Input::Message(envelope) => {
@@ -314,7 +315,7 @@ impl Process for Actor {
                 }
                 // What is addressed to an earlier connection is dropped.
                 if to.incarnation == actor.io.session.me_at(from.node).incarnation {
-                    actor.io.session.step(cx, Event::Message { from, epoch, message });
+                    actor.io.session.handle(cx, SessionInput::Message { from, epoch, message });
                 }
             }
             Input::Timer(key) => actor.woken(cx, key.timer),

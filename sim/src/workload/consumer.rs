@@ -1,7 +1,8 @@
 //! A consumer: follows all streams from its durable cursor, and folds the accounts at every version. Now and
 //! then it pulls the same a second time, through a filter.
 
-use client::session::{Answer, PullFrom, Pulled, PullerId};
+use client::internal::Response;
+use client::session::{PullFrom, Pulled, PullerId};
 use client::{Batch, Block, Error};
 use common::record::{Op, Record};
 use common::{Code, Cx, StreamId};
@@ -65,14 +66,19 @@ impl Consumer {
         }
     }
 
-    pub(super) fn answered(&mut self, cx: &mut Cx<'_>, io: &mut Io, result: Result<Answer, Error>) {
+    pub(super) fn answered(
+        &mut self,
+        cx: &mut Cx<'_>,
+        io: &mut Io,
+        result: Result<Response, Error>,
+    ) {
         self.is_waiting = false;
         if core::mem::take(&mut self.is_filtering) {
             self.filtered(cx, io, result);
             return self.go_on(cx, io);
         }
         match result {
-            Ok(Answer::Pulled(pulled)) => {
+            Ok(Response::Pulled(pulled)) => {
                 self.pulled(io, &pulled);
                 // Records that can't be read have been complained about.
                 if self
@@ -144,10 +150,10 @@ impl Consumer {
         }
     }
 
-    fn filtered(&mut self, cx: &mut Cx<'_>, io: &mut Io, result: Result<Answer, Error>) {
+    fn filtered(&mut self, cx: &mut Cx<'_>, io: &mut Io, result: Result<Response, Error>) {
         let filtered_reader = self.filtered_reader.as_mut().expect("its pull was answered");
         let error = match result {
-            Ok(Answer::Pulled(pulled)) => match filtered_reader.find(&pulled) {
+            Ok(Response::Pulled(pulled)) => match filtered_reader.find(&pulled) {
                 Ok(()) => return,
                 Err(error) => error,
             },

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::session::{Answer, PullFrom, PullerId};
+use client::internal::Response;
+use client::session::{PullFrom, PullerId};
 use client::{Error, Transaction};
 use common::message::CatalogExcerpt;
 use common::{Code, Cx, Offset, Prng, StreamId, Version};
@@ -121,42 +122,42 @@ impl Writer {
         cx: &mut Cx<'_>,
         io: &mut Io,
         step: Deleting,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         let next = match (step, result) {
-            (Deleting::Resolve(_), Ok(Answer::Resolved(None))) => Deleting::Create,
-            (Deleting::Resolve(deleted), Ok(Answer::Resolved(Some(stream))))
+            (Deleting::Resolve(_), Ok(Response::Resolved(None))) => Deleting::Create,
+            (Deleting::Resolve(deleted), Ok(Response::Resolved(Some(stream))))
                 if Some(stream) > deleted =>
             {
                 Deleting::Delete(stream)
             }
-            (Deleting::Create, Ok(Answer::Created(stream)))
+            (Deleting::Create, Ok(Response::Created(stream)))
                 if io.shared.borrow_mut().deletions.created.insert(stream) =>
             {
                 Deleting::Append(stream)
             }
-            (Deleting::Append(stream), Ok(Answer::Committed(committed)))
+            (Deleting::Append(stream), Ok(Response::Committed(committed)))
                 if committed.offsets[0].1.is_none_or(|offset| offset == Offset::ZERO) =>
             {
                 io.shared.borrow_mut().deletions.written.insert(stream);
                 self.read_from_end(cx, io, stream, committed.position.version);
                 Deleting::Delete(stream)
             }
-            (Deleting::AppendDuring(stream), Ok(Answer::Committed(committed))) => {
+            (Deleting::AppendDuring(stream), Ok(Response::Committed(committed))) => {
                 io.shared.borrow_mut().deletions.note_append(stream, committed.position.version);
                 let Some(stream) = io.shared.borrow_mut().deletions.next_racing() else { return };
                 Deleting::AppendDuring(stream)
             }
-            (Deleting::Delete(stream), Ok(Answer::Retained)) => {
+            (Deleting::Delete(stream), Ok(Response::Retained)) => {
                 io.shared.borrow_mut().deletions.racing = None;
                 io.shared.borrow_mut().deletions.last_deleted = Some(stream);
                 self.write_to_deleted(cx, io);
                 Deleting::ReadVersion(stream)
             }
-            (Deleting::ReadVersion(stream), Ok(Answer::ReadVersion(version))) => {
+            (Deleting::ReadVersion(stream), Ok(Response::ReadVersion(version))) => {
                 Deleting::ReadCatalog(stream, version)
             }
-            (Deleting::ReadCatalog(stream, version), Ok(Answer::Resolved(_))) => {
+            (Deleting::ReadCatalog(stream, version), Ok(Response::Resolved(_))) => {
                 if let Some(reader) = self.reader.as_mut().filter(|reader| reader.stream == stream)
                 {
                     reader.deleted_by = Some(version);
@@ -168,7 +169,7 @@ impl Writer {
             {
                 return;
             }
-            (Deleting::Read(puller), Ok(Answer::Pulled(pulled)))
+            (Deleting::Read(puller), Ok(Response::Pulled(pulled)))
                 if self
                     .reader
                     .as_ref()

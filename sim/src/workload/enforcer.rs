@@ -9,7 +9,8 @@
 use core::time::Duration;
 
 use client::Error;
-use client::session::{Answer, CursorStart, NewCursor};
+use client::internal::Response;
+use client::session::{CursorStart, NewCursor};
 use common::retention::{Expiry, Policy, Retention};
 use common::{Code, Cx, StreamId, Version};
 
@@ -168,10 +169,10 @@ impl Writer {
         cx: &mut Cx<'_>,
         io: &mut Io,
         keeping: Keeping,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         match (keeping, result) {
-            (Keeping::Create { stream, name, may_expire, asked }, Ok(Answer::Cursor(cursor))) => {
+            (Keeping::Create { stream, name, may_expire, asked }, Ok(Response::Cursor(cursor))) => {
                 io.shared.borrow_mut().expiry.renew(stream, &name, asked, cursor.lease_ms);
                 let through = cursor.through;
                 if !may_expire {
@@ -186,7 +187,7 @@ impl Writer {
             {
                 created(io, stream, name, Version::ZERO, false);
             }
-            (Keeping::Advance { stream, name, through, asked }, Ok(Answer::Cursor(cursor))) => {
+            (Keeping::Advance { stream, name, through, asked }, Ok(Response::Cursor(cursor))) => {
                 io.shared.borrow_mut().expiry.renew(stream, &name, asked, cursor.lease_ms);
                 if cursor.through < through {
                     io.broken(format!("{name} of {stream} is at {cursor:?}, not at {through}"));
@@ -195,22 +196,24 @@ impl Writer {
                 let known = shared.retained.entry((stream, name)).or_default();
                 known.acknowledged = known.acknowledged.max(through);
             }
-            (Keeping::FixedPolicy(stream), Ok(Answer::Retained)) => {
+            (Keeping::FixedPolicy(stream), Ok(Response::Retained)) => {
                 io.shared.borrow_mut().expiry.age_only.insert(stream);
             }
-            (Keeping::Measure(stream), Ok(Answer::ReadVersion(version))) => {
+            (Keeping::Measure(stream), Ok(Response::ReadVersion(version))) => {
                 self.ages.observe(cx.now, version);
                 let call = self.start(io, Doing::Keep(Keeping::Enforce(stream)));
                 let ages = self.ages.clone().into();
                 io.session.enforce_retention_measured(cx, call, stream, ages, Duration::MAX);
             }
-            (Keeping::Enforce(stream), Ok(Answer::Enforced(enforced))) => {
+            (Keeping::Enforce(stream), Ok(Response::Enforced(enforced))) => {
                 let violation = io.shared.borrow().expiry.violation(stream, &enforced);
                 if let Some(what) = violation {
                     io.broken(what);
                 }
             }
-            (Keeping::List(expected), Ok(Answer::Retention(all))) => check_list(io, expected, &all),
+            (Keeping::List(expected), Ok(Response::Retention(all))) => {
+                check_list(io, expected, &all)
+            }
             (Keeping::Advance { stream, name, .. }, Err(error)) => {
                 let is_lost = error.code() == Code::UnknownCursor && must_stay(io, stream, &name);
                 if is_lost || error.code() == Code::FutureVersion {
@@ -219,7 +222,7 @@ impl Writer {
             }
             (
                 Keeping::Drop | Keeping::Policy | Keeping::Tidy,
-                Ok(Answer::Retained | Answer::Trimmed(_)),
+                Ok(Response::Retained | Response::Trimmed(_)),
             )
             | (_, Err(_)) => {}
             (keeping, Ok(answer)) => io.broken(format!("{keeping:?}: {answer:?}")),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::Error;
 use client::View;
-use client::session::{Answer, CallId, Committed, LaneId, PullFrom, PullerId};
+use client::internal::Response;
+use client::session::{CallId, Committed, LaneId, PullFrom, PullerId};
 use common::ages::VersionAges;
 use common::{Code, Cx, Epoch, IdempotencyId, Position, StreamId, Version};
 
@@ -346,16 +347,16 @@ impl Writer {
         cx: &mut Cx<'_>,
         io: &mut Io,
         call: CallId,
-        result: Result<Answer, Error>,
+        result: Result<Response, Error>,
     ) {
         let doing = self.doing.remove(&call).expect("every call is for something");
         match (doing, result) {
             (Doing::Delete(step), result) => self.continue_deletion(cx, io, step, result),
-            (Doing::Commit(txn), Ok(Answer::Committed(committed))) => {
+            (Doing::Commit(txn), Ok(Response::Committed(committed))) => {
                 self.committed(io, txn, committed);
             }
             (Doing::Commit(txn), Err(error)) => self.not_committed(io, txn, &error),
-            (Doing::Ordered(lane, txn), Ok(Answer::Committed(committed))) => {
+            (Doing::Ordered(lane, txn), Ok(Response::Committed(committed))) => {
                 self.watch_lane(io, lane, Ok(committed.position));
                 self.committed(io, txn, committed);
             }
@@ -363,7 +364,7 @@ impl Writer {
                 self.watch_lane(io, lane, Err(matches!(error, Error::Unknown(_))));
                 self.not_committed(io, txn, &error);
             }
-            (Doing::ReadVersion(number, next), Ok(Answer::ReadVersion(version))) => {
+            (Doing::ReadVersion(number, next), Ok(Response::ReadVersion(version))) => {
                 io.observe(Observation::GotReadVersion { number, version });
                 self.newest_read = self.newest_read.max(version);
                 let mut shared = io.shared.borrow_mut();
@@ -371,7 +372,7 @@ impl Writer {
                 drop(shared);
                 self.go_on(cx, io, next, version);
             }
-            (Doing::Follow, Ok(Answer::Pulled(pulled))) => {
+            (Doing::Follow, Ok(Response::Pulled(pulled))) => {
                 self.is_following = false;
                 if let Err(error) = self.view.follow(&pulled.batches, pulled.through) {
                     io.broken(format!("the view: {error}"));
@@ -385,13 +386,13 @@ impl Writer {
                     io.session.close_puller(cx, follower);
                 }
             }
-            (Doing::Trim(stream), Ok(Answer::Trimmed(state))) => {
+            (Doing::Trim(stream), Ok(Response::Trimmed(state))) => {
                 let (through, first_offset) = (state.through, state.first_offset);
                 let epoch = known_epoch(io);
                 io.observe(Observation::GotTrim { epoch, stream, through, first_offset });
             }
             (Doing::Keep(keeping), result) => self.kept(cx, io, keeping, result),
-            (Doing::Describe(number), Ok(Answer::Described(states))) => {
+            (Doing::Describe(number), Ok(Response::Described(states))) => {
                 for state in states {
                     io.observe(Observation::Described {
                         number,
@@ -402,8 +403,8 @@ impl Writer {
                     });
                 }
             }
-            (Doing::Create(place), Ok(Answer::Created(id)))
-            | (Doing::Resolve(place), Ok(Answer::Resolved(Some(id)))) => {
+            (Doing::Create(place), Ok(Response::Created(id)))
+            | (Doing::Resolve(place), Ok(Response::Resolved(Some(id)))) => {
                 self.finding.remove(&place);
                 let known = io.shared.borrow_mut().streams[place].replace(id);
                 if known.is_some_and(|known| known != id) {
@@ -414,7 +415,10 @@ impl Writer {
                 let call = self.start(io, Doing::Resolve(place));
                 io.session.resolve_stream(cx, call, &stream_name(place));
             }
-            (Doing::Create(place) | Doing::Resolve(place), Ok(Answer::Resolved(None)) | Err(_)) => {
+            (
+                Doing::Create(place) | Doing::Resolve(place),
+                Ok(Response::Resolved(None)) | Err(_),
+            ) => {
                 self.finding.remove(&place);
             }
             (_, Err(_)) => {}
