@@ -11,8 +11,8 @@ import subprocess
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import TypeVar
@@ -56,7 +56,7 @@ class Server:
 
     def __init__(self, context: Context, log: Path, *command: Argument) -> None:
         self.log = log
-        self.command = [*DIE_WITH_PARENT, *map(str, command)]
+        self.command = list(map(str, command))
         self.start()
         context.callback(self.kill)
 
@@ -65,7 +65,11 @@ class Server:
             self.log_start = log.tell()
             # In its own process group, so that Ctrl-C leaves stopping it to the context.
             self.process = subprocess.Popen(
-                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+                [*DIE_WITH_PARENT, *self.command],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                process_group=0,
             )
         self.killed = False
 
@@ -98,6 +102,17 @@ class Server:
 
     def proc_field(self, file: str, field: str) -> int:
         return int(Path(f"/proc/{self.process.pid}/{file}").read_text().split(f"{field}:")[1].split()[0])
+
+
+@contextmanager
+def paused(servers: Collection[Server]) -> Iterator[None]:
+    for server in servers:
+        server.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for server in servers:
+            server.process.send_signal(signal.SIGCONT)
 
 
 def cpu_seconds(process: subprocess.Popen[bytes]) -> float:

@@ -3,9 +3,12 @@
 import json
 import os
 import shutil
+import signal
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
+from string import Template
+from typing import Any
 
 from interop.certificates import Authority
 from interop.harness import (
@@ -22,7 +25,7 @@ from interop.harness import (
 )
 
 # Without these lines, one proxy and one resolver run beside the leader.
-TWO_PROXIES = "proxies = [1, 2]\nresolvers = [{ node = 1 }]\n"
+TWO_PROXIES = "proxies = [$first, $second]\nresolvers = [{ node = $first }]\n"
 
 
 class Millrace:
@@ -45,45 +48,61 @@ class Millrace:
         api: bool = False,
         roles: str = TWO_PROXIES,
     ) -> None:
-        self.gateway = gateway
+        self.context = context
+        self.gateway, self.has_http, self.has_api = gateway, http, api
+        self.name, self.replication, self.roles = "interop", replication, roles
         self.binary = binary(profile)
         self.directory = context.subdirectory("millrace")
         self.authority = Authority(self.directory)
-        self.ports = {node: free_port() for node in range(1, nodes + 1)}
-        self.native = {node: f"{HOST}:{free_port()}" for node in self.ports}
-        self.http = {node: f"{HOST}:{free_port()}" for node in self.ports if http}
-        self.api = {node: f"{HOST}:{free_port()}" for node in self.ports if api}
+        self.configuration = self.directory / "cluster.toml"
         self.register = register or f"file://{self.directory}/register"
-        self.bootstrap = ",".join(f"{HOST}:{port}" for port in self.ports.values())
+        self.ports: dict[int, int] = {}
+        self.native: dict[int, str] = {}
+        self.http: dict[int, str] = {}
+        self.api: dict[int, str] = {}
+        self.data: dict[int, Path] = {}
+        self.identities: dict[int, tuple[Path, Path]] = {}
+        self.servers: dict[int, Server] = {}
+        # Nodes that the cluster file does not list.
+        self.joined: set[int] = set()
+        for node in range(1, nodes + 1):
+            self._allocate(node)
 
-        shared = [*options]
+        self.options = [*options]
         if tls:
-            shared += ["--kafka-tls"]
+            self.options += ["--kafka-tls"]
         if client_certificates:
-            shared += ["--tls-client-ca", self.authority.certificate]
+            self.options += ["--tls-client-ca", self.authority.certificate]
         if users:
             file = self.directory / "users"
-            shared += ["--kafka-users", file]
+            self.options += ["--kafka-users", file]
             for name, password in users.items():
                 run(self.binary, "kafka", "user", "add", name, "--file", file, stdin=f"{password}\n")
         if nodes > 1:
-            shared += ["--cluster", self._write_configuration(replication, roles)]
+            self.write_configuration()
 
-        self.servers: dict[int, Server] = {}
-        for node, port in self.ports.items():
-            certificate, key = self.authority.issue(f"node-{node}")
-            self.servers[node] = Server(
-                context,
-                self.directory / f"node-{node}.log",
-                *(self.binary, "serve", "--dir", self.directory / f"node-{node}", *shared),
-                *(("--node", node) if nodes > 1 else ("--listen", self.native[node])),
-                *("--tls-cert", certificate, "--tls-key", key),
-                *(("--kafka", f"{HOST}:{port}") if gateway else ()),
-                *(("--http", self.http[node]) if http else ()),
-                *(("--api", self.api[node]) if api else ()),
-            )
+        for node in self.ports:
+            self._start(node)
         for node in self.ports:
             self._wait_until_serving(node)
+
+    @property
+    def bootstrap(self) -> str:
+        return ",".join(f"{HOST}:{port}" for port in self.ports.values())
+
+    def join(self) -> None:
+        """Adds a standby node."""
+        node = max(self.servers) + 1
+        self.joined.add(node)
+        self._allocate(node)
+        self._start(node)
+        self._wait_until_serving(node)
+
+    def delete(self, node: int) -> None:
+        """Deletes a stopped node's data, and forgets its addresses."""
+        shutil.rmtree(self.data.pop(node))
+        for by_node in (self.servers, self.ports, self.native, self.http, self.api):
+            by_node.pop(node, None)
 
     def kill(self, node: int) -> None:
         """Sends SIGKILL."""
@@ -95,6 +114,12 @@ class Millrace:
             self.servers[node].start()
         for node in nodes:
             self._wait_until_serving(node)
+
+    def restart_reconfigured(self, *nodes: int) -> None:
+        """As `restart`, but with the current options, addresses and directories."""
+        for node in nodes:
+            self.servers[node].command = list(map(str, self._serve_command(node)))
+        self.restart(*nodes)
 
     def wait_until_replicated(self) -> None:
         """Waits until every log server is in the current epoch, so that any node may be killed."""
@@ -109,32 +134,27 @@ class Millrace:
         """Waits until a node leads. All nodes must be running."""
 
         def leads(node: int) -> bool:
-            connect = ("--connect", self.native[node], "--tls-ca", self.authority.certificate)
-            status = json.loads(run(self.binary, "status", "-o", "json", *connect))
-            return bool(status["recovery"]["phase"] == "serving")
+            return bool(self.status(node)["recovery"]["phase"] == "serving")
 
         return wait_until("a leader", lambda: next(filter(leads, self.native), None))
 
-    def restore(self, backup: Path) -> None:
-        """Replaces all nodes with a standalone one, at the addresses of node 1."""
-        self.stop()
-        data = self.directory / "node-1"
-        shutil.rmtree(data)
-        run(self.binary, "restore", backup, "--dir", data)
-        command = self.servers[1].command
-        for option in {"--cluster", "--node", "--listen"}.intersection(command):
-            index = command.index(option)
-            del command[index : index + 2]
-        command += ["--listen", self.native[1]]
-        for by_node in (self.servers, self.ports, self.native, self.http, self.api):
-            for node in by_node.keys() - {1}:
-                del by_node[node]
-        self.bootstrap = f"{HOST}:{self.ports[1]}"
-        self.restart(1)
+    def status(self, node: int) -> Any:
+        connect = ("--connect", self.native[node], "--tls-ca", self.authority.certificate)
+        return json.loads(run(self.binary, "status", "-o", "json", *connect))
 
-    def stop(self) -> None:
-        for node in self.servers:
-            self.kill(node)
+    def restore(self, backup: Path) -> None:
+        """Replaces all nodes with a standalone one, at the addresses of the first."""
+        self.stop()
+        first, *others = self.servers
+        for node in others:
+            self.delete(node)
+        shutil.rmtree(self.data[first])
+        run(self.binary, "restore", backup, "--dir", self.data[first])
+        self.restart_reconfigured(first)
+
+    def stop(self, number: int = signal.SIGKILL) -> None:
+        for server in self.servers.values():
+            server.kill(number)
 
     def cli(self, *arguments: Argument, stdin: str = "") -> str:
         """Runs a client command of `millrace` against these nodes."""
@@ -144,6 +164,57 @@ class Millrace:
         connect = ("--connect", ",".join(self.native.values()), "--tls-ca", self.authority.certificate)
         return [self.binary, *arguments, *connect]
 
+    def write_configuration(self) -> None:
+        """Lists all current nodes, which must be stopped."""
+        nodes = list(self.native)
+        roles = Template(self.roles).substitute(first=nodes[0], second=nodes[1])
+        text = (
+            f'cluster = "{self.name}"\nregister = "{self.register}"\nca = "ca.pem"\n'
+            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {self.replication}\n{roles}"
+        )
+        for node, address in self.native.items():
+            text += f'[[nodes]]\nid = {node}\naddress = "{address}"\n'
+            text += f'label = "rack {node}"\ntls_name = "node-{node}"\n'
+        self.configuration.write_text(text)
+        self.joined.clear()
+
+    def _allocate(self, node: int) -> None:
+        self.ports[node] = free_port()
+        self.native[node] = free_address()
+        if self.has_http:
+            self.http[node] = free_address()
+        if self.has_api:
+            self.api[node] = free_address()
+        self.data[node] = self.directory / f"node-{node}"
+        self.identities[node] = self.authority.issue(f"node-{node}")
+
+    def _start(self, node: int) -> None:
+        log = self.directory / f"node-{node}.log"
+        self.servers[node] = Server(self.context, log, *self._serve_command(node))
+
+    def _serve_command(self, node: int) -> list[Argument]:
+        certificate, key = self.identities[node]
+        return [
+            *(self.binary, "serve", "--dir", self.data[node], *self.options),
+            *self._membership_options(node),
+            *("--tls-cert", certificate, "--tls-key", key),
+            *(("--kafka", f"{HOST}:{self.ports[node]}") if self.gateway else ()),
+            *(("--http", self.http[node]) if self.has_http else ()),
+            *(("--api", self.api[node]) if self.has_api else ()),
+        ]
+
+    def _membership_options(self, node: int) -> list[Argument]:
+        peers = ",".join(address for peer, address in self.native.items() if peer != node)
+        if not peers:
+            return ["--listen", self.native[node]]
+        if node not in self.joined:
+            return ["--cluster", self.configuration, "--node", node]
+        return [
+            *("--cluster", self.configuration, "--join", peers, "--listen", self.native[node]),
+            *("--label", f"rack {node}", "--tls-name", f"node-{node}"),
+            *("--tls-ca", self.authority.certificate),
+        ]
+
     def _wait_until_serving(self, node: int) -> None:
         server = self.servers[node]
         server.wait_until("serving", lambda: "serving" in server.output())
@@ -152,18 +223,9 @@ class Millrace:
         if self.api:
             server.wait_until("API", lambda: listens(int(self.api[node].rpartition(":")[2])))
 
-    def _write_configuration(self, replication: int, roles: str) -> Path:
-        nodes = list(self.native)
-        text = (
-            f'cluster = "interop"\nregister = "{self.register}"\nca = "ca.pem"\n'
-            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {replication}\n{roles}"
-        )
-        for node, address in self.native.items():
-            text += f'[[nodes]]\nid = {node}\naddress = "{address}"\n'
-            text += f'label = "rack {node}"\ntls_name = "node-{node}"\n'
-        path = self.directory / "cluster.toml"
-        path.write_text(text)
-        return path
+
+def free_address() -> str:
+    return f"{HOST}:{free_port()}"
 
 
 @cache

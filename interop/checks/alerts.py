@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from interop.engines.postgres import Postgres
-from interop.harness import HOST, Context, Failure, expect, free_port, wait_until
+from interop.harness import HOST, Context, Failure, expect, free_port, paused, wait_until
 from interop.millrace import Millrace
 from interop.monitoring.load import commit_offset, produce, start_nodes, writing
 from interop.monitoring.prometheus import Prometheus, alert_names
@@ -61,10 +61,8 @@ class Outages:
 
     def slow_down_log_server(self) -> None:
         def pause() -> None:
-            process = self.cluster.servers[3].process
-            process.send_signal(signal.SIGSTOP)
-            time.sleep(PAUSE_SECONDS)
-            process.send_signal(signal.SIGCONT)
+            with paused([self.cluster.servers[3]]):
+                time.sleep(PAUSE_SECONDS)
 
         with self.repaired(), writing(self.cluster, "orders"):
             self.fires("a log server keeps pausing", "SlowCommits", meanwhile=pause)

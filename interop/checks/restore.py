@@ -3,16 +3,14 @@
 The consumers use Java, librdkafka and aiokafka.
 """
 
-import os
 import shutil
-import signal
 import sys
 
 from interop.checks.consumer_groups import events
 from interop.checks.old_librdkafka import python_with
 from interop.engines.jvm import compiled
 from interop.engines.topics import create
-from interop.harness import SOURCE, Argument, Context, Server, run
+from interop.harness import SOURCE, Argument, Context, Server, paused, run
 from interop.install import kafka_jars, kcat, maven_jars
 from interop.millrace import Millrace
 
@@ -44,15 +42,12 @@ def restore_under_consumers(context: Context, has_gap: bool) -> int:
     await_reads(consumers, LOST)
 
     # Paused, so that the topic has grown past their positions when they fetch again.
-    for consumer in consumers:
-        os.kill(consumer.process.pid, signal.SIGSTOP)
-    node.kill(1)
-    shutil.rmtree(data)
-    run(node.binary, "restore", backup, "--dir", data, *([] if has_gap else ["--reuse-kafka-offsets"]))
-    node.restart(1)
-    node.cli("append", TOPIC, *NEW)
-    for consumer in consumers:
-        os.kill(consumer.process.pid, signal.SIGCONT)
+    with paused(consumers):
+        node.kill(1)
+        shutil.rmtree(data)
+        run(node.binary, "restore", backup, "--dir", data, *([] if has_gap else ["--reuse-kafka-offsets"]))
+        node.restart(1)
+        node.cli("append", TOPIC, *NEW)
     if has_gap:
         consumers += start_without_group(context, node, LOST.stop, has_gap)
     await_reads(consumers, NEW)

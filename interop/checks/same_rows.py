@@ -4,8 +4,8 @@ Each kind of stream and table gets its events in a seeded order, on three nodes.
 writers write at once, and all readers are compared with the model. The known differences are in
 interop/oracles/rows/expected_failures.py; the check also fails if one of them is gone.
 
-The long form has more seeds and kinds, and must also find each injected bug. It needs PostgreSQL, and a JDK
-and Maven for Flink, which joins the even seeds.
+The long form has more seeds and kinds, runs interop/oracles/operations.py, and must also find each injected
+bug. It needs PostgreSQL, and a JDK and Maven for Flink, which joins the even seeds.
 """
 
 import argparse

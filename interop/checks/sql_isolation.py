@@ -1,10 +1,9 @@
 """The classic anomalies do not occur between two SQL frontends, and an unknown outcome is not retriable."""
 
 import re
-import signal
 from concurrent.futures import ThreadPoolExecutor
 
-from interop.harness import Context, expect_same
+from interop.harness import Context, expect_same, paused
 from interop.millrace import Millrace
 from interop.sql.frontend import Connection, Frontend, expect_outcome, outcome
 
@@ -124,11 +123,9 @@ def commit_to_stopped_node(node: Millrace, sessions: list[Connection]) -> None:
     """A commit on a contended table may wait for the node before it is sent. It is then safe to retry."""
     sessions[0].execute("BEGIN; " + ADD(2))
     sessions[1].execute("BEGIN; INSERT INTO own_0 VALUES (1)")
-    node.servers[1].process.send_signal(signal.SIGSTOP)
-    with ThreadPoolExecutor() as pool:
+    with paused([node.servers[1]]), ThreadPoolExecutor() as pool:
         contended = pool.submit(outcome, sessions[0], "COMMIT")
         expect_outcome(sessions[1], "COMMIT", "08007")
-    node.servers[1].process.send_signal(signal.SIGCONT)
     if contended.result() != "08007":
         expect_same("the SQLSTATE", [contended.result()], ["57P03"])
         expect_outcome(sessions[0], ADD(2) + " RETURNING n", [(21,)])

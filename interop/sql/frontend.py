@@ -17,21 +17,29 @@ RETRYABLE_STATES = ("40001", "57P03")
 
 class Frontend(Server):
     def __init__(self, context: Context, cluster: Millrace, *options: Argument, profile: str = "dev") -> None:
+        self.cluster = cluster
         self.port = free_port()
         self.url = f"postgres://app@{HOST}:{self.port}/millrace"
-        directory = context.subdirectory("sql")
+        self.directory = context.subdirectory("sql")
         if "--users" not in options:
-            write_client(directory, cluster, cluster.authority.issue("app"))
-            options += ("--dir", directory)
+            self.identity = cluster.authority.issue("app")
+            write_client(self.directory, cluster, self.identity)
+            options += ("--dir", self.directory)
         program = binary(profile, "millrace-sql")
         super().__init__(
-            context, directory / "node-sql.log", program, "--listen", f"{HOST}:{self.port}", *options
+            context, self.directory / "node-sql.log", program, "--listen", f"{HOST}:{self.port}", *options
         )
         context.callback(lambda: expect("panicked" not in self.log.read_text(), "the frontend has panicked"))
 
     def start(self) -> None:
         super().start()
         self.wait_until("serving", lambda: "serving" in self.output())
+
+    def reconnect(self) -> None:
+        """Restarts with the cluster's current addresses. Not for a frontend with `--users`."""
+        self.kill()
+        write_client(self.directory, self.cluster, self.identity)
+        self.start()
 
     def connect(self) -> Connection:
         return psycopg.connect(self.url, autocommit=True)

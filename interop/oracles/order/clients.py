@@ -11,12 +11,12 @@ import millrace
 import psycopg
 
 from interop.api.curl import Json
-from interop.harness import Context, expect
+from interop.harness import expect
 from interop.millrace import Millrace
-from interop.oracles import sdk
 from interop.oracles.bugs import OrderBug
 from interop.oracles.order.history import Append, Key, Lists, Outcome, Read, Transaction
 from interop.oracles.order.tables import decode_list, decode_row, encode_key, encode_row
+from interop.oracles.sdk import Sdk
 from interop.sql.frontend import RETRYABLE_STATES, Connection, Frontend
 
 # Short, so that faults cause unknown outcomes. A timeout fails no check.
@@ -27,15 +27,13 @@ UNKNOWN_STATES = ("08007", None)
 
 
 def connect_all(
-    context: Context, cluster: Millrace, frontends: list[Frontend], bug: OrderBug | None
+    cluster: Millrace, frontends: list[Frontend], sdks: list[Sdk], bug: OrderBug | None
 ) -> list["Client"]:
     """Frontends and SDK connections have two clients each, which share their caches."""
-    addresses = list(cluster.api.values())
-    databases = [sdk.connect(context, cluster, TIMEOUT_SECONDS, caches_tables=each) for each in (True, False)]
     return [
         *(SqlClient(frontend) for frontend in frontends * 2),
-        *(ApiClient(address, addresses, bug) for address in addresses),
-        *(SdkClient(database, bug) for database in databases * 2),
+        *(ApiClient(cluster, index, bug) for index in range(len(cluster.api))),
+        *(SdkClient(sdk, bug) for sdk in sdks * 2),
     ]
 
 
@@ -95,11 +93,16 @@ class SqlClient(Client):
 class ApiClient(Client):
     interface = "API"
 
-    def __init__(self, address: str, addresses: list[str], bug: OrderBug | None) -> None:
-        self.address = address
-        self.addresses = addresses
+    def __init__(self, cluster: Millrace, index: int, bug: OrderBug | None) -> None:
+        self.cluster = cluster
+        self.index = index
         self.bug = bug
         self.snapshot: Json = {}
+
+    @property
+    def address(self) -> str:
+        """It can change when a host is replaced."""
+        return list(self.cluster.api.values())[self.index]
 
     def execute(self, transaction: Transaction, random: Random) -> Outcome:
         if self.bug is not OrderBug.STALE_READ or transaction.appends:
@@ -142,7 +145,7 @@ class ApiClient(Client):
         addresses = [self.address]
         if random.getrandbits(1):
             request["request_id"] = str(uuid4())
-            addresses += self.addresses
+            addresses += self.cluster.api.values()
         outcome = Outcome.ABORTED
         for address in addresses:
             response = post(address, method, request)
@@ -158,8 +161,9 @@ class ApiClient(Client):
 class SdkClient(Client):
     interface = "SDK"
 
-    def __init__(self, database: millrace.Database, bug: OrderBug | None) -> None:
-        self.database = database
+    def __init__(self, sdk: Sdk, bug: OrderBug | None) -> None:
+        self.sdk = sdk
+        self.database = sdk.database
         self.bug = bug
         self.tables: dict[str, millrace.Table] = {}
 
@@ -170,7 +174,8 @@ class SdkClient(Client):
             self.database.run(lambda attempt: self._apply(attempt, transaction))
         except millrace.Error as error:
             transaction.error = error.name
-            # A table may have been replaced.
+            # A table or the connection may have been replaced.
+            self.database = self.sdk.database
             self.tables.clear()
             return Outcome.UNKNOWN if isinstance(error, millrace.OutcomeUnknownError) else Outcome.ABORTED
         return Outcome.COMMITTED

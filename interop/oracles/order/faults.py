@@ -1,13 +1,11 @@
 """Kills and pauses. Each method of `Nemesis` injects a fault and heals it."""
 
-import signal
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from random import Random
 
-from interop.harness import Server
+from interop.harness import paused
 from interop.millrace import Millrace
 from interop.oracles.order.clients import TIMEOUT_SECONDS
 from interop.sql.frontend import Frontend
@@ -23,12 +21,13 @@ class Nemesis:
     # A tolerated fault lasts until every interface has committed, however slow the host is.
     wait_for_commits: Callable[[], None]
 
-    def schedule(self, short: bool) -> list[Callable[[], None]]:
+    def schedule(self, short: bool, operations: Iterable[Callable[[], None]]) -> list[Callable[[], None]]:
         faults = [self.kill_leader, self.pause_leader, self.kill_frontend]
         if not short:
             faults += [self.kill_follower, self.pause_follower, self.pause_frontend]
             faults += [self.kill_two, self.kill_all, self.pause_all]
             faults *= LONG_ROUNDS
+        faults += operations
         return self.random.sample(faults, len(faults))
 
     def kill_leader(self) -> None:
@@ -75,14 +74,3 @@ class Nemesis:
 
     def _follower(self) -> int:
         return self.random.choice(sorted(self.cluster.servers.keys() - {self.cluster.leader()}))
-
-
-@contextmanager
-def paused(servers: Collection[Server]) -> Iterator[None]:
-    for server in servers:
-        server.process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for server in servers:
-            server.process.send_signal(signal.SIGCONT)

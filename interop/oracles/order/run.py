@@ -4,11 +4,12 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
+from types import MethodType
 
 from interop.harness import HANG_SECONDS, Context, Failure
 from interop.millrace import Millrace
-from interop.oracles import sdk
 from interop.oracles.bugs import OrderBug, WrongResult
+from interop.oracles.operations import OPERATIONS, Operator, node_options
 from interop.oracles.order.checker import find_anomalies
 from interop.oracles.order.clients import TIMEOUT_SECONDS, connect_all
 from interop.oracles.order.ddl import schema_changes
@@ -16,6 +17,7 @@ from interop.oracles.order.faults import Nemesis
 from interop.oracles.order.history import Lists, Outcome, Transaction
 from interop.oracles.order.tables import COLUMNS, TABLES, read_all
 from interop.oracles.order.workload import Workload
+from interop.oracles.sdk import Sdk
 from interop.sql.frontend import Frontend
 
 # Through each interface: at the start, during each tolerated fault, and after each fault.
@@ -29,18 +31,22 @@ ANOMALIES_SHOWN = 5
 def run(parent: Context, bug: OrderBug | None) -> str:
     seed = parent.options.order_seed
     commits_min = BUG_COMMITS_MIN if bug else SHORT_COMMITS_MIN if parent.short else LONG_COMMITS_MIN
+    operations = [] if bug or parent.short else OPERATIONS
     with Context(parent.subdirectory(f"seed-{seed}"), parent.options) as context:
-        cluster = Millrace(context, 3, gateway=False, api=True)
-        database = sdk.connect(context, cluster, HANG_SECONDS, caches_tables=True)
+        cluster = Millrace(context, 3, gateway=False, api=True, options=node_options(operations))
+        admin = Sdk(context, cluster, HANG_SECONDS, caches_tables=True)
         for table in TABLES:
-            database.table(table, columns=COLUMNS)
+            admin.database.table(table, columns=COLUMNS)
         frontends = [Frontend(context, cluster, "--timeout-seconds", TIMEOUT_SECONDS) for _ in range(2)]
-        clients = connect_all(context, cluster, frontends, bug)
+        sdks = [Sdk(context, cluster, TIMEOUT_SECONDS, caches_tables=each) for each in (True, False)]
+        clients = connect_all(cluster, frontends, sdks, bug)
         workload = Workload(context, clients, frontends, schema_changes(context.options.replace_tables), seed)
         context.callback(save, workload.history, context.directory / "history.txt")
 
         nemesis = Nemesis(cluster, frontends, Random(seed), partial(workload.wait_for_commits, commits_min))
-        faults = [] if bug else nemesis.schedule(context.short)
+        operator = Operator(cluster, [admin, *sdks, *frontends])
+        procedures = [MethodType(operation, operator) for operation in operations]
+        faults = [] if bug else nemesis.schedule(context.short, procedures)
         workload.wait_for_commits(commits_min)
         for fault in faults:
             try:
@@ -50,13 +56,14 @@ def run(parent: Context, bug: OrderBug | None) -> str:
             except Failure as failure:
                 raise Failure(f"{fault.__name__}: {failure}") from None
         workload.finish()
-        expect_strictly_serializable(workload.history, read_all(database))
+        expect_strictly_serializable(workload.history, read_all(admin.database))
 
     outcomes = Counter(transaction.outcome for transaction in workload.history)
     writes = ", ".join(f"{interface} {count:,}" for interface, count in sorted(workload.commits().items()))
     return (
         f"{outcomes[Outcome.COMMITTED]:,} transactions in one order (with appends: {writes}) over "
-        f"{len(faults)} faults and {workload.ddl_commits} schema changes; "
+        f"{len(faults) - len(operations)} faults, {len(operations)} operations and "
+        f"{workload.ddl_commits} schema changes; "
         f"{outcomes[Outcome.ABORTED]:,} aborted, {outcomes[Outcome.UNKNOWN]} unknown"
     )
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from interop.harness import Failure
 from interop.oracles.bugs import WrongResult
 from interop.oracles.rows.expected_failures import ExpectedFailure
 from interop.oracles.rows.model import Difference, Rows
@@ -27,15 +28,17 @@ class Checker:
 
     def check(self, difference: Difference, step: Step | None = None) -> None:
         """`step` is the event since the previous read, if there was one."""
+        # An error, such as a timeout, says nothing about the rows.
+        kind = Failure if difference.error else WrongResult
         if step and (failure := self.failures.get(step.event)):
             symptom = failure.symptom(step.before, step.after)
             if not difference:
-                raise WrongResult("an expected failure has passed: remove it from EXPECTED_FAILURES")
+                raise Failure("an expected failure has passed: remove it from EXPECTED_FAILURES")
             if difference.without(symptom) == difference:
-                raise WrongResult(f"expected the failure {failure.symptom.__name__}, but got {difference}")
+                raise kind(f"expected the failure {failure.symptom.__name__}, but got {difference}")
             self.seen.add(failure)
             self.excused.append(symptom)
         for symptom in self.excused:
             difference = difference.without(symptom)
         if difference:
-            raise WrongResult(str(difference))
+            raise kind(str(difference))

@@ -7,12 +7,14 @@ from datetime import timedelta
 from interop.harness import wait_until
 from interop.oracles.bugs import WrongResult
 from interop.oracles.rows.model import key_of
+from interop.oracles.rows.registry import Registry
 from interop.oracles.rows.subject import IDS, Kind, Subject
 from interop.oracles.rows.threads import concurrently
-from interop.oracles.rows.writers import writers_of
+from interop.oracles.rows.writers import WRITERS
 
 Event = Callable[[Subject], None]
-EVENTS: dict[Event, Callable[[Subject], bool]] = {}
+EVENTS = Registry[Event]()
+event = EVENTS.register
 RANGE_IDS = 6
 TTL_MS = 100
 # PostgreSQL stores such a value out of line, and omits it from an update that does not change it.
@@ -20,23 +22,15 @@ TOAST_BYTES = 4000
 
 
 def events_of(subject: Subject) -> list[Event]:
-    events = [apply for apply, applies in EVENTS.items() if applies(subject)]
+    events = EVENTS.of(subject)
     return subject.random.sample(events, len(events))
-
-
-def event(applies: Callable[[Subject], bool]) -> Callable[[Event], Event]:
-    def register(apply: Event) -> Event:
-        EVENTS[apply] = applies
-        return apply
-
-    return register
 
 
 @event(lambda subject: subject.accepts_keys and subject.is_table)
 def race(subject: Subject) -> None:
     """All writers put one key at once. Any may win, but the same one for every reader."""
     id = next(subject.unique_ids)
-    rows = {write: subject.new_row(id) for write in writers_of(subject)}
+    rows = {write: subject.new_row(id) for write in WRITERS.of(subject)}
     concurrently(rows, lambda write: write(subject, {id: rows[write]}))
     winner = json.loads(get(subject, id) or "null")
     if winner not in rows.values():

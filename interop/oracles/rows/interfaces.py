@@ -20,9 +20,10 @@ from interop.engines.postgres import Postgres
 from interop.engines.topics import CLIENT_SETTINGS
 from interop.harness import HANG_SECONDS, Argument, Context, Failure, run, wait_until
 from interop.millrace import Millrace
-from interop.oracles import sdk
 from interop.oracles.bugs import RowsBug
+from interop.oracles.operations import Operator
 from interop.oracles.rows.model import Row
+from interop.oracles.sdk import Sdk
 from interop.sql.frontend import RETRYABLE_STATES, Frontend
 
 ERRORS = (Failure, millrace.Error, psycopg.Error, KafkaException)
@@ -33,17 +34,34 @@ CHECKPOINTS = {"execution.checkpointing.interval": "3 s"}
 
 
 class Interfaces:
-    def __init__(self, context: Context, bug: RowsBug | None, *, has_postgres: bool, has_flink: bool) -> None:
+    def __init__(
+        self,
+        context: Context,
+        bug: RowsBug | None,
+        options: list[str],
+        *,
+        has_postgres: bool,
+        has_flink: bool,
+    ) -> None:
         self.context = context
         self.bug = bug
         self.postgres = Postgres(context) if has_postgres else None
         self.flink = FlinkCluster(context, connector_jar()) if has_flink else None
         self.flink_lock = Lock()
-        self.cluster = Millrace(context, 3, api=True, http=True, options=NODE_OPTIONS)
+        self.cluster = Millrace(context, 3, api=True, http=True, options=[*NODE_OPTIONS, *options])
         self.frontend = Frontend(context, self.cluster, "--timeout-seconds", HANG_SECONDS)
-        self.sdk = sdk.connect(context, self.cluster, HANG_SECONDS, caches_tables=True)
-        self.uncached_sdk = sdk.connect(context, self.cluster, HANG_SECONDS, caches_tables=False)
+        self._cached = Sdk(context, self.cluster, HANG_SECONDS, caches_tables=True)
+        self._uncached = Sdk(context, self.cluster, HANG_SECONDS, caches_tables=False)
+        self.operator = Operator(self.cluster, [self.frontend, self._cached, self._uncached])
         self.calls = count()
+
+    @property
+    def sdk(self) -> millrace.Database:
+        return self._cached.database
+
+    @property
+    def uncached_sdk(self) -> millrace.Database:
+        return self._uncached.database
 
     def api(self) -> Curl:
         """Each call starts at another node."""

@@ -18,31 +18,21 @@ from interop.engines.flink_cluster import BATCH
 from interop.harness import HANG_SECONDS, expect, wait_until
 from interop.monitoring.web import fetch_json
 from interop.oracles.bugs import RowsBug
+from interop.oracles.rows.registry import Registry
 from interop.oracles.rows.replica import Replica
 from interop.oracles.rows.subject import Kind, Subject
 
 # Rows, or their JSON.
 Result = Iterable[object]
 Reader = Callable[[Subject, Replica], Result]
-READERS: dict[Reader, Callable[[Subject], bool]] = {}
+READERS = Registry[Reader]()
+reader = READERS.register
 KAFKA_SETTINGS = {
     "auto.offset.reset": "error",
     "enable.auto.commit": False,
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
 }
-
-
-def readers_of(subject: Subject) -> list[Reader]:
-    return [read for read, applies in READERS.items() if applies(subject)]
-
-
-def reader(applies: Callable[[Subject], bool] = lambda _: True) -> Callable[[Reader], Reader]:
-    def register(read: Reader) -> Reader:
-        READERS[read] = applies
-        return read
-
-    return register
 
 
 @reader(lambda subject: subject.is_typed)
@@ -157,9 +147,10 @@ def cli_after_version(subject: Subject, replica: Replica) -> Result:
 # The page shortens the long values of the captured table.
 @reader(lambda subject: subject.is_table and not subject.is_captured)
 def web_page(subject: Subject, _: Replica) -> Result:
+    address = next(iter(subject.via.cluster.http.values()))
     query = {"stream": subject.name}
     while True:
-        page = fetch_json(f"http://{subject.via.cluster.http[1]}/api/rows?{urlencode(query)}")
+        page = fetch_json(f"http://{address}/api/rows?{urlencode(query)}")
         yield from (row["value"] for row in page["rows"])
         if not page["next"]:
             return

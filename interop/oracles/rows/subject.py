@@ -48,7 +48,7 @@ class Subject:
             case Kind.STREAM:
                 self.via.sdk.retain(self.via.sdk.stream(self.name), forever=True)
             case Kind.COMPACTED_TOPIC:
-                with topics.connect(self.via.cluster) as connection:
+                with topics.connect(self.via.cluster, min(self.via.cluster.ports)) as connection:
                     succeeded(connection.create_topic(self.name, configs={"cleanup.policy": "compact"}))
             case Kind.UNTYPED_TABLE:
                 self.via.sdk.table(self.name)

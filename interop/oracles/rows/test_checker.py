@@ -2,10 +2,12 @@
 
 import unittest
 
+from interop.harness import Failure
 from interop.oracles.bugs import WrongResult
 from interop.oracles.rows.checker import Checker, Step
 from interop.oracles.rows.expected_failures import ExpectedFailure, keeps_old_rows, reports_trim
 from interop.oracles.rows.model import Difference, canonical
+from interop.oracles.rows.threads import concurrently
 
 OLD = {"id": 1, "v": "old"}
 NEW = {"id": 2, "v": "new"}
@@ -37,8 +39,15 @@ class Differences(unittest.TestCase):
     def test_missing_column(self) -> None:
         self.reject("update", read({"id": 2}), "missing .*new")
 
-    def test_error(self) -> None:
-        self.reject("update", Difference(error="trimmed"), "trimmed")
+    def test_error_is_not_a_wrong_result(self) -> None:
+        self.reject("update", Difference(error="trimmed"), "trimmed", Failure)
+        self.reject("truncate", Difference(error="timed out"), "timed out", Failure)
+
+    def test_wrong_rows_do_not_hide_a_concurrent_error(self) -> None:
+        for other, kind in ((read(), WrongResult), (Difference(error="timed out"), Failure)):
+            with self.assertRaises(Failure) as caught:
+                concurrently([read(), other], self.checker.check)
+            self.assertIs(type(caught.exception), kind)
 
     def test_expected_failure_excuses_only_its_rows(self) -> None:
         self.accept("truncate", read(OLD, NEW))
@@ -48,14 +57,14 @@ class Differences(unittest.TestCase):
 
     def test_expected_failure_excuses_only_its_error(self) -> None:
         self.accept("compact", Difference(error="t is trimmed"))
-        self.reject("update", Difference(error="corrupt"), "corrupt")
+        self.reject("update", Difference(error="corrupt"), "corrupt", Failure)
 
     def test_expected_failure_excuses_only_its_reader(self) -> None:
         self.checker = Checker("sql", FAILURES)
         self.reject("truncate", read(OLD, NEW), "extra .*old")
 
     def test_expected_failure_that_passes(self) -> None:
-        self.reject("truncate", read(NEW), "has passed")
+        self.reject("truncate", read(NEW), "has passed", Failure)
 
     def test_one_expected_failure_does_not_stand_for_another(self) -> None:
         self.accept("truncate", read(OLD, NEW))
@@ -64,9 +73,10 @@ class Differences(unittest.TestCase):
     def accept(self, event: str, difference: Difference) -> None:
         self.checker.check(difference, Step(event, canonical([OLD]), canonical([])))
 
-    def reject(self, event: str, difference: Difference, message: str) -> None:
-        with self.assertRaisesRegex(WrongResult, message):
+    def reject(self, event: str, difference: Difference, message: str, kind: type = WrongResult) -> None:
+        with self.assertRaisesRegex(Failure, message) as caught:
             self.accept(event, difference)
+        self.assertIs(type(caught.exception), kind)
 
 
 def read(*rows: object) -> Difference:

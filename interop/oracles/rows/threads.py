@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
 from interop.harness import Failure
+from interop.oracles.bugs import WrongResult
 
 T = TypeVar("T")
 
@@ -18,4 +19,6 @@ def concurrently(items: Collection[T], action: Callable[[T], object]) -> None:
         if not isinstance(error, Failure):
             raise error
     if errors:
-        raise type(errors[0])("\n".join(map(str, errors)))
+        # Wrong rows in one thread must not hide a timeout in another.
+        kind = WrongResult if all(isinstance(error, WrongResult) for error in errors) else Failure
+        raise kind("\n".join(map(str, errors)))

@@ -4,13 +4,12 @@ from collections.abc import Iterable
 from typing import Literal
 
 from interop.harness import Failure
-from interop.oracles.bugs import WrongResult
 from interop.oracles.rows.checker import Checker, Step
 from interop.oracles.rows.events import Event
 from interop.oracles.rows.expected_failures import EXPECTED_FAILURES
 from interop.oracles.rows.interfaces import ERRORS
 from interop.oracles.rows.model import Difference, canonical
-from interop.oracles.rows.readers import Reader, readers_of
+from interop.oracles.rows.readers import READERS, Reader
 from interop.oracles.rows.replica import Replica
 from interop.oracles.rows.subject import Subject
 from interop.oracles.rows.threads import concurrently
@@ -34,7 +33,7 @@ RESET_ERRORS = (
 class Trial:
     def __init__(self, subject: Subject) -> None:
         self.subject = subject
-        self.checkers = {read: Checker(read.__name__, EXPECTED_FAILURES) for read in readers_of(subject)}
+        self.checkers = {read: Checker(read.__name__, EXPECTED_FAILURES) for read in READERS.of(subject)}
         self.replicas: dict[Reader, Replica] = {}
         self.events: list[str] = []
         self.outcomes: list[Literal["equal", "excused", "reset"]] = []
@@ -58,8 +57,8 @@ class Trial:
         def compare(read: Reader) -> None:
             try:
                 self._compare(read, step)
-            except WrongResult as result:
-                raise WrongResult(f"{name} x {read.__name__} ({where}): {result}") from None
+            except Failure as failure:
+                raise type(failure)(f"{name} x {read.__name__} ({where}): {failure}") from None
 
         concurrently(self.checkers, compare)
 

@@ -10,11 +10,13 @@ import millrace
 from interop.harness import HANG_SECONDS, wait_until
 from interop.oracles.bugs import RowsBug
 from interop.oracles.rows.model import Writes, key_of
+from interop.oracles.rows.registry import Registry
 from interop.oracles.rows.subject import IDS, Kind, Subject
 from interop.oracles.rows.threads import concurrently
 
 Writer = Callable[[Subject, Writes], None]
-WRITERS: dict[Writer, Callable[[Subject], bool]] = {}
+WRITERS = Registry[Writer]()
+writer = WRITERS.register
 
 
 def write_through_all(subject: Subject) -> None:
@@ -22,7 +24,7 @@ def write_through_all(subject: Subject) -> None:
     ids = subject.random.sample(IDS, len(IDS))
     plan: dict[Writer, Writes] = {
         write: {id: subject.new_row(id) for id in (ids.pop(), ids.pop())} | {ids.pop(): None}
-        for write in writers_of(subject)
+        for write in WRITERS.of(subject)
     }
     concurrently(plan, lambda write: write(subject, plan[write]))
     for writes in plan.values():
@@ -32,18 +34,6 @@ def write_through_all(subject: Subject) -> None:
     writes = {marker: subject.new_row(marker)}
     subject.random.choice(list(plan))(subject, writes)
     subject.model.apply(writes)
-
-
-def writers_of(subject: Subject) -> list[Writer]:
-    return [write for write, applies in WRITERS.items() if applies(subject)]
-
-
-def writer(applies: Callable[[Subject], bool]) -> Callable[[Writer], Writer]:
-    def register(write: Writer) -> Writer:
-        WRITERS[write] = applies
-        return write
-
-    return register
 
 
 @writer(lambda subject: subject.is_typed)
