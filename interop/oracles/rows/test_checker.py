@@ -43,10 +43,11 @@ class Differences(unittest.TestCase):
         self.reject("update", Difference(error="trimmed"), "trimmed", Failure)
         self.reject("truncate", Difference(error="timed out"), "timed out", Failure)
 
-    def test_wrong_rows_do_not_hide_a_concurrent_error(self) -> None:
-        for other, kind in ((read(), WrongResult), (Difference(error="timed out"), Failure)):
+    def test_wrong_rows_count_beside_a_concurrent_error(self) -> None:
+        timeout = Difference(error="timed out")
+        for other, kind in ((read(), WrongResult), (timeout, Failure)):
             with self.assertRaises(Failure) as caught:
-                concurrently([read(), other], self.checker.check)
+                concurrently([timeout, other], self.checker.check)
             self.assertIs(type(caught.exception), kind)
 
     def test_expected_failure_excuses_only_its_rows(self) -> None:

@@ -19,6 +19,6 @@ def concurrently(items: Collection[T], action: Callable[[T], object]) -> None:
         if not isinstance(error, Failure):
             raise error
     if errors:
-        # Wrong rows in one thread must not hide a timeout in another.
-        kind = WrongResult if all(isinstance(error, WrongResult) for error in errors) else Failure
+        # Wrong rows in one thread are a verdict, whatever has happened in the others.
+        kind = WrongResult if any(isinstance(error, WrongResult) for error in errors) else Failure
         raise kind("\n".join(map(str, errors)))
