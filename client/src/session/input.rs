@@ -4,6 +4,7 @@ use common::{Endpoint, Epoch, Message, Peer, Refusal, Timer};
 
 /// An event that the shell reports to its session.
 #[derive(Debug)]
+#[doc(hidden)]
 pub enum Input {
     /// A new connection, on which this client is `me`. `protocol` is the node's highest version.
     Connected {

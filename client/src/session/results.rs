@@ -49,6 +49,7 @@ pub struct TrimState {
 
 /// The result of a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Response {
     Committed(Committed),
     ReadVersion(Version),
