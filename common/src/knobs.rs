@@ -206,7 +206,7 @@ knobs! {
     scrub_bytes_per_second = 8 << 20, 64 << 10 => 8 << 20;
     /// Pause between scrub passes.
     scrub_rest_ms = 86_400_000, 10 => 1000;
-    /// Maximum copy rate of a replica that is catching up. Data needed to recruit it is not throttled.
+    /// Maximum copy rate of a replica that is catching up, also below `min_replicas`.
     copy_bytes_per_second = 128 << 20, 16 << 10 => 64 << 20;
     /// Maximum streams per transaction, pull or describe request.
     pull_streams_max = 10_000, 16 => 64;

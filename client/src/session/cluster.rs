@@ -175,7 +175,7 @@ impl Cluster {
             self.replica_shortage = None;
         }
         if view.phase == Code::NotEnoughReplicas.name() {
-            let detail = "fewer than min_replicas log servers are reachable";
+            let detail = "fewer than min_replicas log servers are available";
             self.replica_shortage
                 .get_or_insert_with(|| Refusal::new(Code::NotEnoughReplicas, detail));
         }

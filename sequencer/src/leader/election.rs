@@ -179,8 +179,13 @@ impl Leader {
     #[must_use]
     pub fn replica_shortage(&self) -> Option<(u8, Vec<NodeId>)> {
         let minimum = self.cluster.configuration().min_replicas?;
-        let Some(Wait::LogServers(missing)) = &self.election.wait else { return None };
-        Some((minimum, missing.clone()))
+        match (&self.election.wait, &self.phase) {
+            (Some(Wait::LogServers(missing)), _) => Some((minimum, missing.clone())),
+            (_, Phase::Locking { .. }) => {
+                Some((minimum, self.replicas.catch_up_plan()?.absent.clone()))
+            }
+            _ => None,
+        }
     }
 }
 

@@ -53,15 +53,36 @@ fn below_the_minimum_writes_are_refused_by_name_until_it_is_lowered() {
     assert_eq!(values(&deployment, 0), ["on three", "on two", "on one"]);
 }
 
-#[test]
-fn a_replica_that_is_behind_restores_the_minimum_and_is_ready_only_then() {
-    let (deployment, [_first, second, third]) = three_nodes();
+/// The third node lags, and barely catches up.
+fn with_throttled_replica() -> (Deployment, [Process; 3]) {
+    let (deployment, [first, second, third]) = three_nodes();
     drop(third);
     let value = "x".repeat(20_000);
     for _ in 0..10 {
         let _ = deployment.cli(&["append", "s", &value]).with_code(0);
     }
     let throttled = serve(&deployment, 3, &["--knob", "copy_bytes_per_second=100"]);
+    (deployment, [first, second, throttled])
+}
+
+#[test]
+fn writes_are_refused_by_name_during_a_catch_up_which_an_intact_replica_overtakes() {
+    let (deployment, [_first, second, _throttled]) = with_throttled_replica();
+    wait_until(|| std::net::TcpStream::connect(https(&deployment.addresses[2])).is_ok());
+    drop(second);
+    wait_until(|| status(&deployment)["health"]["problems"][0]["code"] == "not_enough_replicas");
+    let refused = deployment.cli(&["append", "s", "never"]).with_code(4);
+    assert!(refused.stderr.contains("303 not_enough_replicas"), "{}", refused.stderr);
+
+    let mut second = serve(&deployment, 2, &[]);
+    second.serving();
+    let _ = deployment.cli(&["append", "s", "last"]).with_code(0);
+    assert_eq!(values(&deployment, 0).len(), 12);
+}
+
+#[test]
+fn a_replica_that_is_behind_restores_the_minimum_and_is_ready_only_then() {
+    let (deployment, [_first, second, throttled]) = with_throttled_replica();
     let readyz = || get(deployment.tcp(&https(&deployment.addresses[2]), None), "/readyz").unwrap();
     wait_until(|| std::net::TcpStream::connect(https(&deployment.addresses[2])).is_ok());
     wait_until(|| readyz().contains("log_server_absent"));

@@ -63,8 +63,9 @@ impl Problems<'_> {
                 "Check its URL. If it is lost, stop all nodes and run `millrace cluster recover`.";
             self.add(Level::Critical, "register_behind", what, action);
         } else {
-            let action = "Start those nodes, or repair the network. If they are gone for good, lower the \
-                minimum with `millrace cluster configure --min-replicas`.";
+            let action = "Start those nodes, or repair the network. One that runs may still be catching up. \
+                If they are gone for good, lower the minimum with \
+                `millrace cluster configure --min-replicas`.";
             self.add(Level::Critical, "not_enough_replicas", what.clone(), action);
         }
     }
