@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Kind};
 use common::record::Record;
-use common::{Code, Cx, Endpoint, Refusal, StreamId, Version};
+use common::{Code, Cx, Endpoint, StreamId, Version};
 
 use self::state::Deletion;
 use super::catalog::state::Want;
@@ -112,19 +112,10 @@ impl Deletion {
                 self.probed.extend(self.target);
             }
             Err(Error::Retry { .. }) if self.is_probing && has_time => {}
-            Err(error) if self.is_committed => {
-                let detail = format!(
-                    "the deletion is committed, but a proxy may still accept writes: {}",
-                    explain(error)
-                );
-                return AfterCommit::Finish(Err(Error::Unknown(Refusal::new(
-                    Code::TimedOut,
-                    detail,
-                ))));
-            }
             // `unknown_stream` may refer only to a snapshot stream.
             Err(error)
                 if matches!(error.code(), Code::Conflict | Code::TooOld | Code::UnknownStream)
+                    && !self.is_committed
                     && has_time =>
             {
                 *read_version = None;

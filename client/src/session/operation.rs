@@ -20,7 +20,6 @@ use common::{Code, Cx, Mark, Refusal, StreamId, Time, Version};
 use self::state::{Operation, TrimWork, Work};
 use self::step::{AfterCommit, Step};
 use super::catalog::needs_replica;
-use super::catalog::state::{CatalogWork, Want};
 use super::ids::{CallId, Item, Key, Owner};
 use super::request::state::{Ask, Reply};
 use super::request::{DAMAGED_REPLIES_MAX, unexpected};
@@ -108,13 +107,11 @@ impl Session {
         let Some(operation) = self.operations.get_mut(&key) else { return };
         operation.is_asking = false;
         operation.is_committing = false;
+        // The alarm may have passed during the commit.
+        self.alarms.set(Item::Operation(key), operation.deadline.max(cx.now));
         let next = match &mut operation.work {
             Work::Catalog(work) => work.handle_verdict(result, cx.now < operation.deadline),
-            Work::Retention(work) => {
-                // The alarm may have passed during the commit.
-                self.alarms.set(Item::Operation(key), operation.deadline.max(cx.now));
-                work.handle_verdict(cx, result)
-            }
+            Work::Retention(work) => work.handle_verdict(cx, result),
             other => panic!("{other:?} commits nothing"),
         };
         match next {
@@ -350,10 +347,7 @@ impl Session {
             self.forget_request(request);
         }
         let result = match operation.work {
-            // The stream exists, so the error must not say that nothing has happened.
-            Work::Catalog(CatalogWork { want: Want::Created(..), .. }) => {
-                result.map_err(|error| Error::Unknown(error.refusal().clone()))
-            }
+            Work::Catalog(work) => result.map_err(|error| work.want.final_error(error)),
             _ => result,
         };
         self.complete(operation.call, result);

@@ -2,8 +2,9 @@
 
 use common::internal::{CatalogReplica, NewStream, Selector};
 use common::message::{CatalogExcerpt, ReadCatalog};
-use common::{RequestId, StreamId, Version};
+use common::{Code, Refusal, RequestId, StreamId, Version};
 
+use crate::Error;
 use crate::session::deletion::state::Deletion;
 use crate::session::ids::PullerId;
 
@@ -65,6 +66,20 @@ pub(in crate::session) struct CatalogFollower {
 }
 
 impl Want {
+    /// Once the change is committed, the call's error must not say that nothing has happened.
+    pub(in crate::session) fn final_error(&self, error: Error) -> Error {
+        match self {
+            Self::Created(..) => Error::Unknown(error.refusal().clone()),
+            Self::Delete(deletion) if deletion.is_committed => {
+                let detail = format!(
+                    "the deletion is committed, but a proxy may still accept writes: {error}"
+                );
+                Error::Unknown(Refusal::new(Code::TimedOut, detail))
+            }
+            _ => error,
+        }
+    }
+
     pub(super) fn lookup(&self, at_least: Version) -> ReadCatalog {
         let selectors = match self {
             Self::Replicate => Vec::new(),

@@ -13,7 +13,7 @@ pub(in crate::session) struct Deletion {
     pub(super) is_managed: bool,
     /// Not empty once the catalog has been read.
     pub(super) entries: Vec<Entry>,
-    pub(super) is_committed: bool,
+    pub(in crate::session) is_committed: bool,
     /// Whether the open commit is a probe.
     pub(in crate::session) is_probing: bool,
     /// Where the probe was last sent.

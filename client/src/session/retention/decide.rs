@@ -43,14 +43,13 @@ impl RetentionFollower {
         if core::mem::replace(&mut work.located_for, entry.policy) != entry.policy {
             work.located.clear();
         }
-        let RetentionWork { want, located, has_written, excerpt, .. } = work.clone();
         let no_cursor = |name: &str| {
             let error =
                 Error::new(Code::UnknownCursor, format!("{stream} has no cursor named {name:?}"));
             Decision::Answer(Err(error))
         };
-        match want {
-            Want::Read(_) => Decision::Answer(Ok(match excerpt {
+        match work.want {
+            Want::Read(_) => Decision::Answer(Ok(match work.excerpt.take() {
                 Some(mut excerpt) => {
                     excerpt.through = read_version;
                     Response::Ledger(excerpt)
@@ -65,23 +64,23 @@ impl RetentionFollower {
                     ledger.streams().into_iter().map(|id| (id, ledger.inherited(id))).collect();
                 Decision::Answer(Ok(Response::Retention(all)))
             }
-            Want::Create(NewCursor { name, start, lease_ms, expiry, .. }) => {
+            Want::Create(NewCursor { ref name, start, lease_ms, expiry, .. }) => {
                 let through = match start {
                     CursorStart::Oldest => entry.floor,
                     CursorStart::Newest => read_version,
                     CursorStart::Behind(version) => version,
                 };
                 let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
-                match judge_new(&entry, ledger.cursor_count(), &name, through, read_version) {
+                match judge_new(&entry, ledger.cursor_count(), name, through, read_version) {
                     Err(error) => Decision::Answer(Err(error)),
                     Ok(()) => {
-                        let change = Change::begin_cursor(stream, &name, cursor);
+                        let change = Change::begin_cursor(stream, name, cursor);
                         Decision::Commit(vec![change], Outcome::Cursor(cursor))
                     }
                 }
             }
-            Want::Advance { name, through, from } => match entry.cursors.get(&name) {
-                None => no_cursor(&name),
+            Want::Advance { ref name, through, from } => match entry.cursors.get(name) {
+                None => no_cursor(name),
                 Some(_) if through > read_version => {
                     let detail = format!(
                         "cannot advance cursor {name:?} to {through}: the latest committed \
@@ -101,15 +100,15 @@ impl RetentionFollower {
                 Some(cursor) => {
                     let through = through.max(cursor.through);
                     let cursor = Cursor { through, renewed: WallTime(0), ..*cursor };
-                    let change = Change::cursor(stream, &name, cursor);
+                    let change = Change::cursor(stream, name, cursor);
                     Decision::Commit(vec![change], Outcome::Cursor(cursor))
                 }
             },
-            Want::Drop { name } if !entry.cursors.contains_key(&name) => no_cursor(&name),
-            Want::Drop { name } => {
+            Want::Drop { ref name } if !entry.cursors.contains_key(name) => no_cursor(name),
+            Want::Drop { ref name } => {
                 // The prefix's cursor would go on holding new streams.
-                let streams = [stream].into_iter().chain(ledger.main_of_last(stream, &name));
-                let drops = streams.map(|stream| Change::drop_cursor(stream, &name));
+                let streams = [stream].into_iter().chain(ledger.main_of_last(stream, name));
+                let drops = streams.map(|stream| Change::drop_cursor(stream, name));
                 Decision::Commit(drops.collect(), Outcome::Done)
             }
             Want::Policy(policy) | Want::ManagedPolicy(policy) if policy == entry.policy => {
@@ -121,11 +120,17 @@ impl RetentionFollower {
             Want::Trim { through } | Want::ManagedTrim { through } => {
                 decide_trim(cx, stream, (&stored, &entry), through.min(read_version))
             }
-            Want::Enforce(clock, read_through) => {
+            Want::Enforce(ref clock, read_through) => {
                 let limit = if entry.policy.is_none() { read_through } else { Version::MAX };
-                self.decide_enforce(cx, stream, (stored, &clock), &located, read_version.min(limit))
+                self.decide_enforce(
+                    cx,
+                    stream,
+                    (stored, clock),
+                    &work.located,
+                    read_version.min(limit),
+                )
             }
-            Want::Tidy => self.decide_tidy(read_version, has_written),
+            Want::Tidy => self.decide_tidy(read_version, work.has_written),
         }
     }
 
