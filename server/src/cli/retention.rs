@@ -25,7 +25,7 @@ use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::loss::ago;
 use super::output::Output;
-use super::stream::find_to_describe;
+use super::stream::{find_to_describe, name_of};
 use super::text::duration_ms;
 use crate::host::wall;
 
@@ -205,9 +205,9 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
                 let client = connect.open().await?;
                 let id = find_stream(&client, stream).await?;
                 confirmation.ask(preview::advance(&client, id, name, Version(*through))).await?;
-                let catalog = client.handle().look_up(vec![Selector::Id(id)]).await?;
+                let stored_name = name_of(&client, id).await?;
                 let cursor =
-                    match catalog.name(id).and_then(|name| name.strip_prefix(PREFIX_STREAMS)) {
+                    match stored_name.as_ref().and_then(|name| name.strip_prefix(PREFIX_STREAMS)) {
                         Some(prefix) => {
                             advance_prefix(&client, (id, prefix), name, Version(*through)).await?
                         }

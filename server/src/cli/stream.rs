@@ -9,7 +9,7 @@ use client::async_client::Client;
 use common::catalog::{Catalog, Kind};
 use common::internal::Selector;
 use common::packed::Compression;
-use common::{Code, Version};
+use common::{Code, StreamId, Version};
 use serde_json::json;
 
 use super::confirm::Confirmation;
@@ -190,7 +190,7 @@ async fn compact(
 }
 
 /// For commands that only ask a log server, which knows ids even while the catalog is unavailable.
-pub(super) async fn find_to_describe(client: &Client, name: &str) -> Result<common::StreamId> {
+pub(super) async fn find_to_describe(client: &Client, name: &str) -> Result<StreamId> {
     match (find_stream(client, name).await, StreamArgument::parse(name).id) {
         (Err(error), Some(id)) if error.downcast_ref().map(Error::code) != Some(Code::BadName) => {
             tracing::warn!("taking {name} as an id, because names cannot be looked up: {error:#}");
@@ -201,7 +201,7 @@ pub(super) async fn find_to_describe(client: &Client, name: &str) -> Result<comm
 }
 
 /// For commands that change a stream: refuses internal streams.
-async fn find_changeable(client: &Client, name: &str) -> Result<common::StreamId> {
+async fn find_changeable(client: &Client, name: &str) -> Result<StreamId> {
     let stream = find_stream(client, name).await?;
     // Otherwise a repeated `stream delete s16` would go on to the stream of that name.
     if let Some(id) = StreamArgument::parse(name).id.filter(|id| *id != stream) {
@@ -276,9 +276,7 @@ async fn describe(client: &Client, names: &[String], output: Output) -> Result<(
     Ok(())
 }
 
-/// The name of a stream that the user gave by name or by id.
-pub(super) async fn name_of(client: &Client, given: &str) -> Result<String> {
-    let stream = find_stream(client, given).await?;
+pub(super) async fn name_of(client: &Client, stream: StreamId) -> Result<Option<String>> {
     let catalog = client.handle().look_up(vec![Selector::Id(stream)]).await?;
-    Ok(catalog.name(stream).unwrap_or(given).to_owned())
+    Ok(catalog.name(stream).map(str::to_owned))
 }

@@ -7,6 +7,7 @@ use common::Offset;
 use millrace_client::{Database, Limits, ReadOptions};
 
 use super::{Failure, Output, Printer, PullArgs, describe, warn_of_trims};
+use crate::cli::connect::find_stream;
 use crate::cli::stream::name_of;
 
 const PAGE_RECORDS_MAX: u64 = 10_000;
@@ -17,7 +18,8 @@ pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Re
         return Err(Failure::usage(what).into());
     };
     let db = Database::on_client(client.clone(), Limits::default()).await?;
-    let stream = db.find(&name_of(&client, name).await?).await?;
+    let stored_name = name_of(&client, find_stream(&client, name).await?).await?;
+    let stream = db.find(stored_name.as_ref().unwrap_or(name)).await?;
     let names = [(stream.id(), StreamArgument::shown(name))].into();
     let mut printer = Printer {
         args,
