@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from interop.harness import HOST, Argument, Context, Server, free_port, run
+from interop.harness import Argument, Context, Server, free_address, run
 from interop.install import kafka_jars
 
 # Starts quickly, at the cost of peak speed.
@@ -28,7 +28,7 @@ class Kafka:
         controller: str = "",
     ) -> None:
         directory = context.subdirectory("kafka")
-        self.bootstrap, self.controller = f"{HOST}:{free_port()}", controller or f"{HOST}:{free_port()}"
+        self.bootstrap, self.controller = free_address(), controller or free_address()
         controller_listener = "" if controller else f",CONTROLLER://{self.controller}"
         settings = {
             "node.id": node,

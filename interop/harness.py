@@ -175,6 +175,10 @@ def expect_same(what: str, actual: Iterable[object], expected: Iterable[object])
             raise Failure(f"{what}: item {index} is {got!r:.300}, expected {wanted!r:.300}")
 
 
+def free_address() -> str:
+    return f"{HOST}:{free_port()}"
+
+
 def free_port() -> int:
     """A loopback port that is free for TCP and UDP, and not yet handed out by this process."""
     for port in PORTS:

@@ -18,6 +18,7 @@ from interop.harness import (
     Argument,
     Context,
     Server,
+    free_address,
     free_port,
     listens,
     run,
@@ -132,11 +133,7 @@ class Millrace:
 
     def leader(self) -> int:
         """Waits until a node leads. All nodes must be running."""
-
-        def leads(node: int) -> bool:
-            return bool(self.status(node)["recovery"]["phase"] == "serving")
-
-        return wait_until("a leader", lambda: next(filter(leads, self.native), None))
+        return wait_until("a leader", lambda: next((n for n in self.native if leads(self.status(n))), None))
 
     def status(self, node: int) -> Any:
         connect = ("--connect", self.native[node], "--tls-ca", self.authority.certificate)
@@ -224,10 +221,6 @@ class Millrace:
             server.wait_until("API", lambda: listens(int(self.api[node].rpartition(":")[2])))
 
 
-def free_address() -> str:
-    return f"{HOST}:{free_port()}"
-
-
 @cache
 def binary(profile: str, package: str = "millrace") -> Path:
     """Other programs are expected beside a prebuilt node."""
@@ -241,3 +234,7 @@ def build(package: str, profile: str, *options: str) -> Path:
     run("cargo", "build", "--quiet", "--profile", profile, "-p", package, *options, seconds=INSTALL_SECONDS)
     target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
     return target / ("debug" if profile == "dev" else profile) / package
+
+
+def leads(status: Any) -> bool:
+    return bool(status["recovery"]["phase"] == "serving")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from interop.engines.postgres import Postgres
-from interop.harness import HOST, Context, Failure, expect, free_port, paused, wait_until
+from interop.harness import Context, Failure, expect, free_address, paused, wait_until
 from interop.millrace import Millrace
 from interop.monitoring.load import commit_offset, produce, start_nodes, writing
 from interop.monitoring.prometheus import Prometheus, alert_names
@@ -99,7 +99,7 @@ class Outages:
         server = self.cluster.servers[3]
         with self.repaired():
             server.kill()
-            server.command.append(f"--listen={HOST}:{free_port()}")
+            server.command.append(f"--listen={free_address()}")
             server.start()
             alerts = ("NodeNotServing", "NodeUnreachable", "LogServerAbsent", "NoFaultTolerance")
             self.fires("a node listens on the wrong port", *alerts)

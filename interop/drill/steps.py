@@ -15,7 +15,7 @@ import millrace
 from interop.drill.deployment import DISK_BUDGET, MIB, SEGMENT_BYTES, Deployment, Host
 from interop.drill.load import Load
 from interop.drill.records import Log, read_log
-from interop.harness import HOST, Server, expect, expect_same, free_port, run
+from interop.harness import Server, expect, expect_same, free_address, run
 
 CA_FILES = ("tls/ca.pem", "tls/client-ca.pem")
 WINDOW_SECONDS = 30
@@ -167,7 +167,7 @@ class Drill:
         restored = json.loads(run(cluster.binary, "restore", cluster.archive, *options, "-o", "json"))
         self.clone_version = restored["version"]
         expect(self.clone_version >= committed, f"restored v{self.clone_version}, but archived v{committed}")
-        serve = (cluster.binary, "serve", *options, "--listen", f"{HOST}:{free_port()}")
+        serve = (cluster.binary, "serve", *options, "--listen", free_address())
         server = Server(context, context.directory / "node-clone.log", *serve, "--archive-interval", "2s")
         server.wait_until("serving", lambda: "serving" in server.output())
         with millrace.connect(dir=directory) as db:

@@ -3,7 +3,7 @@
 import shutil
 from functools import partial
 
-from interop.harness import HOST, Context, Server, expect, free_port, run
+from interop.harness import Context, Server, expect, free_address, run
 
 
 class Etcd:
@@ -11,9 +11,9 @@ class Etcd:
         expect(shutil.which("etcd"), "etcd is not on PATH: run scripts/setup --install")
         self.version = run("etcd", "--version").split()[2]
         directory = context.subdirectory("etcd")
-        peers = {f"member-{number}": f"http://{HOST}:{free_port()}" for number in range(members)}
+        peers = {f"member-{number}": f"http://{free_address()}" for number in range(members)}
         cluster = ",".join(f"{name}={peer}" for name, peer in peers.items())
-        self.addresses = [f"{HOST}:{free_port()}" for _ in peers]
+        self.addresses = [free_address() for _ in peers]
         self.servers = [
             Server(
                 context,

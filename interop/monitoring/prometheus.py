@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from interop import install
-from interop.harness import HOST, ROOT, Context, Server, free_port
+from interop.harness import ROOT, Context, Server, free_address
 from interop.millrace import Millrace
 from interop.monitoring.web import fetch_json
 
@@ -33,7 +33,7 @@ class Prometheus:
             ],
         }
         (directory / "prometheus.yml").write_text(json.dumps(configuration))
-        self.address = f"{HOST}:{free_port()}"
+        self.address = free_address()
         server = Server(
             context,
             directory / "prometheus.log",

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from interop.harness import HANG_SECONDS, Argument, expect, expect_same, run, wait_until
-from interop.millrace import Millrace, free_address
+from interop.harness import HANG_SECONDS, Argument, expect, expect_same, free_address, run, wait_until
+from interop.millrace import Millrace, leads
 from interop.oracles.sdk import Sdk
 from interop.sql.frontend import Frontend
 
@@ -112,7 +112,7 @@ class Operator:
         def probe() -> Any:
             statuses = list(map(self.cluster.status, self.cluster.servers))
             is_ready = all(status["ready"] and status["identity"]["cluster_id"] for status in statuses)
-            return is_ready and self.cluster.status(self.cluster.leader())
+            return is_ready and next(filter(leads, statuses), None)
 
         return wait_until("all nodes to be ready", probe, pause=0.2)
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from interop.apache import SMALL_JVM, Kafka, java
-from interop.harness import HOST, Context, expect, free_port, listens, run
+from interop.harness import HOST, Context, expect, free_address, listens, run
 from interop.millrace import Millrace
 
 PLAIN_USER, SCRAM_USER, PASSWORD = "adminplain", "adminscram", "admin-secret"
@@ -20,7 +20,7 @@ class Brokers:
     rebalance_delay_ms: int = 0
 
     def start_kafka(self, context: Context) -> None:
-        controller = f"{HOST}:{free_port()}"
+        controller = free_address()
         security = "org.apache.kafka.common.security"
         scram = f"{security}.scram.ScramLoginModule required;"
         plain = f'{security}.plain.PlainLoginModule required user_{PLAIN_USER}="{PASSWORD}";'
@@ -43,7 +43,7 @@ class Brokers:
             "share.coordinator.state.topic.min.isr": 1,
         }
         for node, (port, proxy) in enumerate(zip(self.ports, self.proxies or self.ports, strict=True), 1):
-            others = f"PEER://{HOST}:{free_port()}"
+            others = f"PEER://{free_address()}"
             if node == 1:
                 others += f",CONTROLLER://{controller}"
                 others += f",SASL://{HOST}:{self.sasl_port}" if self.sasl_port else ""

@@ -14,7 +14,7 @@ from interop.benchmarks.runs import Figures, scratch
 from interop.certificates import Authority
 from interop.engines.etcd import Etcd
 from interop.engines.postgres import Postgres
-from interop.harness import HOST, Argument, Context, Server, expect, free_port, run
+from interop.harness import HOST, Argument, Context, Server, expect, free_address, free_port, run
 from interop.install import kafka_jars, redis_server
 from interop.millrace import Millrace
 
@@ -103,7 +103,7 @@ def start_millrace(context: Context, replicas: int, transport: str) -> Target:
 
 
 def start_floor(context: Context) -> Target:
-    address, directory = f"{HOST}:{free_port()}", context.subdirectory("floor")
+    address, directory = free_address(), context.subdirectory("floor")
     authority = Authority(directory)
     authority.issue("floor")
     command: tuple[Argument, ...] = (program(), "floor", "serve", address, "--dir", directory)
