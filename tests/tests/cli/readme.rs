@@ -1,9 +1,10 @@
-//! Runs the `sh` blocks of the README and of six guide pages, each pasted whole. Those pages indent the
+//! Runs the `sh` blocks of the README and of seven guide pages, each pasted whole. Those pages indent the
 //! commands that need other hosts.
 
-use tests::free_address;
+use tests::{Node, SMALL_FILES, free_address, run};
 
 use super::shell::bash;
+use crate::sql::Frontend;
 
 const README: &str = include_str!("../../../README.md");
 const APPLICATION_PAGES: [&str; 3] = [
@@ -16,12 +17,14 @@ const CLUSTER_PAGES: [&str; 3] = [
     include_str!("../../../docs/src/guide/operate.md"),
     include_str!("../../../docs/src/guide/backup.md"),
 ];
+const SQL_PAGE: &str = include_str!("../../../docs/src/guide/sql.md");
+const SHELL: &str = "```sh\n";
 const GUIDE_PORTS: [u16; 4] = [7071, 7072, 7073, 7080];
 
 #[test]
 fn the_commands_work_when_pasted() {
     let (runnable, skipped): (Vec<_>, Vec<_>) =
-        blocks(README).partition(|block| block.starts_with("millrace "));
+        blocks(README, SHELL).partition(|block| block.starts_with("millrace "));
     // `scripts/check-install` covers building and installing, and the second command runs this test.
     let expected = [
         "cargo run --profile quick -p millrace -- quickstart\n",
@@ -63,16 +66,39 @@ fn the_guide_deploys_three_nodes_and_restores_them() {
     }
 }
 
+#[test]
+fn the_guide_sells_an_item_in_sql() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontend = Frontend::start(&node);
+    run(async {
+        let client = frontend.connect().await;
+        for statement in blocks(SQL_PAGE, "```sql\n").flat_map(str::lines) {
+            client.batch_execute(statement).await.unwrap();
+        }
+    });
+    let script = String::from_iter(blocks(SQL_PAGE, SHELL));
+    let printed = bash(&format!("export MILLRACE_DIR='{}'\n{script}", node.directory().display()))
+        .with_code(0)
+        .stdout;
+    let position = |record: &str| printed.lines().find_map(|line| Some(line.split_once(record)?.0));
+    assert!(printed.starts_with(r#"{"sku":"tea","amount":4}"#), "{printed}");
+    assert_eq!(
+        position(" stock 1 put ").expect(&printed),
+        position(" sales 0 put ").expect(&printed)
+    );
+}
+
 /// Runs the pages in one shell on free ports, and returns their output. The variable `listener` sets the
 /// address that the pages leave at its default.
 fn paste(pages: &[&str], listener: &str) -> String {
-    let mut script: String = pages.iter().copied().flat_map(blocks).collect();
+    let mut script: String = pages.iter().flat_map(|page| blocks(page, SHELL)).collect();
     for port in GUIDE_PORTS {
         script = script.replace(&format!("127.0.0.1:{port}"), &free_address());
     }
     bash(&format!("export {listener}=127.0.0.1:0 no_proxy=127.0.0.1\n{script}")).with_code(0).stdout
 }
 
-fn blocks(page: &str) -> impl Iterator<Item = &str> {
-    page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0)
+fn blocks<'a>(page: &'a str, fence: &'a str) -> impl Iterator<Item = &'a str> {
+    page.split(fence).skip(1).map(|rest| rest.split_once("```").unwrap().0)
 }
