@@ -46,6 +46,7 @@ public final class MillraceOptions {
             ConfigOptions.key("sink.progress-table").stringType().defaultValue("flink/sinks");
     public static final ConfigOption<MemorySize> BUFFER_BYTES_MAX = size("sink.buffer-bytes-max", 128);
     public static final ConfigOption<MemorySize> COMMIT_BYTES_MAX = size("sink.commit-bytes-max", 16);
+    public static final ConfigOption<Boolean> REFUSE_STALE = flag("sink.refuse-stale-rows");
 
     // Not for users: the SQL source sets it for a format that has old rows of its own.
     static final ConfigOption<Boolean> NEEDS_HISTORY = flag("internal.needs-history");
@@ -56,7 +57,7 @@ public final class MillraceOptions {
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
             PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, ACCEPT_TRIMMED,
             ACCEPT_INCOMPLETE, IDLE_LAG, VERSION_BYTES_MAX,
-            SINK_NAME, SINK_GROUP, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX);
+            SINK_NAME, SINK_GROUP, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX, REFUSE_STALE);
 
     /** Where a source without restored state starts. */
     public enum Start { OLDEST, NEWEST, CURSOR }

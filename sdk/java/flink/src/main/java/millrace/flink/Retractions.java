@@ -128,7 +128,7 @@ final class Retractions {
         return Stream.iterate(object.getClass(), Objects::nonNull, Class::getSuperclass);
     }
 
-    private static Optional<Field> field(Object owner, String name) {
+    static Optional<Field> field(Object owner, String name) {
         var found = classes(owner).flatMap(type -> Arrays.stream(type.getDeclaredFields()))
                 .filter(field -> field.getName().equals(name)).findFirst();
         found.ifPresent(field -> field.setAccessible(true));

@@ -1,6 +1,8 @@
 package millrace.flink;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.util.List;
 import org.apache.flink.core.execution.JobClient;
@@ -45,6 +47,39 @@ class RetractionsTest extends SqlTestBase {
     })
     void anUpdateTakesARowOutOfTheResult(String from) throws Exception {
         payAndBorrow("target", start(catalog(), "target SELECT d.k, d.n FROM " + from));
+    }
+
+    /** A union has no key, so Flink plans its old rows. The other query, on the same scans, needs ours. */
+    @Test
+    void eachBranchOfAUnionRetracts() throws Exception {
+        String join = "SELECT d.k, d.n FROM debts" + OVER_LIMIT;
+        var job = start(catalog(), "below " + join,
+                "target " + join + " UNION ALL SELECT -d.k, d.n FROM " + SUMS + OVER_LIMIT);
+        awaitRows("target", "-1=150 1=150", job);
+        write("debts", 0, 120);
+        awaitRows("target", "-2=120 2=120", job);
+        awaitRows("below", "2=120", job);
+        job.cancel().get();
+    }
+
+    @Test
+    void eachInputOfAMultiJoinRetracts() throws Exception {
+        assumeTrue(IS_FLINK_2);
+        write("below", 200, 200);
+        var flink = catalog("table.optimizer.multi-join.enabled=true");
+        String insert = "target SELECT d.k, d.n FROM debts d JOIN limits l ON d.k = l.k AND d.n > l.n "
+                + "JOIN below b ON d.k = b.k AND d.n < b.n";
+        String plan = flink.explainSql("INSERT INTO " + insert);
+        assertTrue(plan.contains("MultiJoin") && plan.contains("DropUpdateBefore"), plan);
+        var job = start(flink, insert);
+        awaitRows("target", "1=150", job);
+        write("debts", 0, 120);
+        awaitRows("target", "2=120", job);
+        write("limits", -1, 130);
+        awaitRows("target", "1=0", job);
+        write("below", 0, 0);
+        awaitRows("target", "", job);
+        job.cancel().get();
     }
 
     @Test
@@ -93,12 +128,7 @@ class RetractionsTest extends SqlTestBase {
     @Test
     void aTemporalJoinRetractsItsLeftRows() throws Exception {
         var flink = catalog();
-        for (String name : List.of("debts", "limits")) {
-            flink.executeSql("""
-                    CREATE TEMPORARY TABLE timed_%s (
-                        t TIMESTAMP_LTZ(3) METADATA FROM 'change_time', WATERMARK FOR t AS SOURCE_WATERMARK())
-                    WITH ('scan.idle-watermark-lag' = '100 ms') LIKE %<s""".formatted(name));
-        }
+        declareTimed(flink, "debts", "limits");
         // A debt joins only with a limit from before it.
         write("debts", 150, 0);
         payAndBorrow("target", start(flink, "target SELECT d.k, d.n FROM timed_debts d "

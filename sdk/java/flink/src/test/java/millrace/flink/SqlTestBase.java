@@ -15,6 +15,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
+import org.apache.flink.runtime.util.EnvironmentInformation;
 import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.junit.jupiter.api.AfterAll;
@@ -22,6 +23,7 @@ import org.junit.jupiter.api.BeforeAll;
 
 /** A Flink cluster for each test class, and short ways to use tables with the columns k and n. */
 abstract class SqlTestBase extends ConnectorTestBase {
+    static final boolean IS_FLINK_2 = EnvironmentInformation.getVersion().startsWith("2.");
     // Only detects hangs.
     private static final int POLLS_MAX = 1200;
 
@@ -107,6 +109,16 @@ abstract class SqlTestBase extends ConnectorTestBase {
                 CREATE TABLE %s (k INT PRIMARY KEY NOT ENFORCED, n INT) WITH ('connector' = 'millrace',
                     'format' = 'json', 'key.format' = 'json', 'streams' = '%<s', 'sink.name' = '%<s',
                     'addresses' = '%s')""".formatted(name, node.address()));
+    }
+
+    /** Declares timed_NAME, with the time attribute t. */
+    static void declareTimed(TableEnvironment flink, String... names) {
+        for (String name : names) {
+            flink.executeSql("""
+                    CREATE TEMPORARY TABLE timed_%s (
+                        t TIMESTAMP_LTZ(3) METADATA FROM 'change_time', WATERMARK FOR t AS SOURCE_WATERMARK())
+                    WITH ('scan.idle-watermark-lag' = '100 ms') LIKE %<s""".formatted(name));
+        }
     }
 
     static void awaitRows(String table, String expected, JobClient job) throws Exception {

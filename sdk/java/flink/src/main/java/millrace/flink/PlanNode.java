@@ -1,0 +1,93 @@
+package millrace.flink;
+
+import java.util.List;
+import java.util.regex.Pattern;
+import java.util.stream.IntStream;
+import org.apache.flink.table.connector.ChangelogMode;
+import org.apache.flink.table.connector.ProviderContext;
+import org.apache.flink.table.connector.source.ScanTableSource;
+import org.apache.flink.table.types.logical.RowType;
+import org.apache.flink.types.RowKind;
+
+/**
+ * A node of Flink's execution plan. Unlike an operator, it has changelog modes and keys. It is read by
+ * reflection, because the planner has its own class loader.
+ */
+record PlanNode(Object node) {
+    // Matches string literals too, to skip them.
+    private static final Pattern COLUMN = Pattern.compile("'[^']*'|\\$(\\d+)");
+
+    /** The context is a lambda that has captured the sink's node. */
+    static PlanNode ofSink(ProviderContext context) {
+        return new PlanNode(read(context, "arg$1"));
+    }
+
+    String kind() {
+        return node.getClass().getSimpleName().replace("StreamExec", "");
+    }
+
+    boolean has(String field) {
+        return Retractions.field(node, field).isPresent();
+    }
+
+    /** The path has field names, separated by dots. */
+    <T> T get(String path, Class<T> type) {
+        Object value = node;
+        for (String name : path.split("\\.")) {
+            value = read(value, name);
+        }
+        return type.cast(value);
+    }
+
+    boolean is(String flag) {
+        return has(flag) && get(flag, Boolean.class);
+    }
+
+    List<?> list(String path) {
+        return get(path, List.class);
+    }
+
+    List<PlanNode> inputs() {
+        return list("inputEdges").stream().map(edge -> new PlanNode(read(edge, "source"))).toList();
+    }
+
+    List<String> columns() {
+        return get("outputType", RowType.class).getFieldNames();
+    }
+
+    String joinType() {
+        return get(has("joinSpec") ? "joinSpec.joinType" : "joinType", Enum.class).name();
+    }
+
+    ChangelogMode scanMode() {
+        return get("tableSourceSpec.tableSource", ScanTableSource.class).getChangelogMode();
+    }
+
+    /** Covers the nodes that keep a time attribute, because only those can precede a temporal join. */
+    boolean isInsertOnly() {
+        return switch (kind()) {
+            case "TableSourceScan" -> scanMode().containsOnly(RowKind.INSERT);
+            case "LookupJoin" -> get("inputChangelogMode", ChangelogMode.class).containsOnly(RowKind.INSERT);
+            case "TemporalJoin" -> inputs().get(0).isInsertOnly();
+            case "Deduplicate" -> is("outputInsertOnly") || !is("keepLastRow") && !is("isRowtime");
+            case "Rank", "SortLimit" -> false;
+            case "WindowAggregate", "GlobalWindowAggregate", "GroupWindowAggregate" -> true;
+            default -> inputs().stream().allMatch(PlanNode::isInsertOnly);
+        };
+    }
+
+    /** The input columns that an expression, or a list of them, refers to. It may be null. */
+    static IntStream references(Object expression) {
+        return COLUMN.matcher(String.valueOf(expression)).results().filter(match -> match.group(1) != null)
+                .mapToInt(match -> Integer.parseInt(match.group(1)));
+    }
+
+    private static Object read(Object owner, String name) {
+        try {
+            return Retractions.field(owner, name).orElseThrow(() -> new NoSuchFieldException(name))
+                    .get(owner);
+        } catch (ReflectiveOperationException error) {
+            throw new IllegalStateException("cannot read the plans of this release of Flink", error);
+        }
+    }
+}

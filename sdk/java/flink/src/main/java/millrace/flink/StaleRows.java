@@ -1,0 +1,166 @@
+package millrace.flink;
+
+import static millrace.flink.MillraceOptions.REFUSE_STALE;
+import static org.apache.flink.util.Preconditions.checkArgument;
+
+import java.util.HashSet;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.table.catalog.ContextResolvedTable;
+import org.apache.flink.table.connector.ProviderContext;
+import org.apache.flink.types.RowKind;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Reports a query that needs old values which no operator stores, so that {@link Retractions} cannot add
+ * them. From the sink to the sources, it follows the columns in which a retraction must equal its row.
+ */
+final class StaleRows {
+    private static final Logger LOG = LoggerFactory.getLogger(StaleRows.class);
+    // Among the needed columns, it means that a join counts the rows, so each update needs a retraction.
+    private static final int ROW_COUNT = -1;
+
+    private final Set<String> problems = new LinkedHashSet<>();
+    // Several nodes can share an input.
+    private final Set<Map.Entry<PlanNode, Set<Integer>>> visited = new HashSet<>();
+
+    private StaleRows() {}
+
+    /** Only warns by default: such a query is correct if the values never change, which no plan shows. */
+    static void check(ProviderContext context, MutationEncoder target, Configuration options) {
+        var query = new StaleRows();
+        try {
+            query.visitSink(PlanNode.ofSink(context), target.key());
+        } catch (RuntimeException error) {
+            query.problems.add("Its plan could not be checked: " + error);
+        }
+        if (query.problems.isEmpty()) {
+            return;
+        }
+        String message = target.stream() + " could keep stale rows. " + String.join(" ", query.problems);
+        checkArgument(!options.get(REFUSE_STALE), message);
+        LOG.warn(message);
+    }
+
+    private void visitSink(PlanNode sink, int[] key) {
+        var input = sink.inputs().get(0);
+        // The materializer finds a row by the query's key.
+        int[] identity = sink.is("upsertMaterialize") ? sink.get("inputUpsertKey", int[].class) : key;
+        visit(input, identity == null || identity.length == 0
+                ? all(input) : toSet(IntStream.concat(IntStream.of(key), IntStream.of(identity))));
+    }
+
+    private void visit(PlanNode node, Set<Integer> needed) {
+        if (!visited.add(Map.entry(node, needed))) {
+            return;
+        }
+        switch (node.kind()) {
+            case "TableSourceScan" -> visitScan(node, needed);
+            case "Calc", "AsyncCalc", "PythonCalc" -> visitCalc(node, needed);
+            case "LookupJoin", "TemporalJoin" -> visitAsOfJoin(node, needed);
+            case "Join" -> visitJoin(node, needed);
+            case "MultiJoin" -> visitMultiJoin(node, needed);
+            case "Exchange", "Union", "MiniBatchAssigner", "WatermarkAssigner" ->
+                node.inputs().forEach(input -> visit(input, needed));
+            // The planner gives such a function the old rows if it asks for them.
+            case "ProcessTableFunction" -> node.inputs().forEach(input -> visit(input, Set.of()));
+            case "ChangelogNormalize" -> { /* It stores the source's rows. */ }
+            default -> node.inputs().forEach(input -> visit(input, all(input)));
+        }
+    }
+
+    private void visitScan(PlanNode scan, Set<Integer> needed) {
+        var mode = scan.scanMode();
+        if (!mode.contains(RowKind.UPDATE_AFTER) || mode.contains(RowKind.UPDATE_BEFORE)) {
+            return;
+        }
+        var table = scan.get("tableSourceSpec.contextResolvedTable", ContextResolvedTable.class);
+        var key = table.getResolvedSchema().getPrimaryKey().orElseThrow().getColumns();
+        if (!toSet(key.stream().mapToInt(scan.columns()::indexOf).filter(index -> index >= 0))
+                .containsAll(needed)) {
+            problems.add("A join needs the old row when a row of " + table + " is updated, and that upsert "
+                    + "source has none. Set 'table.exec.source.cdc-events-duplicate' = 'true'.");
+        }
+    }
+
+    private void visitCalc(PlanNode calc, Set<Integer> needed) {
+        var projection = calc.list("projection");
+        var columns = toSet(needed.stream().flatMapToInt(index -> index == ROW_COUNT
+                ? IntStream.of(index) : PlanNode.references(projection.get(index))));
+        if (calc.has("condition")) {
+            PlanNode.references(calc.get("condition", Object.class)).forEach(columns::add);
+        }
+        visit(calc.inputs().get(0), columns);
+    }
+
+    /** Such a join matches a retraction anew, possibly with another row or with none. */
+    private void visitAsOfJoin(PlanNode join, Set<Integer> needed) {
+        var left = join.inputs().get(0);
+        boolean emitsOneRow = join.joinType().equals("LEFT")
+                && (join.kind().equals("TemporalJoin") || join.is("lookupKeyContainsPrimaryKey"));
+        boolean needsMatch = !emitsOneRow || needed.stream().anyMatch(of -> of >= left.columns().size());
+        // Flink 1.20 lacks the field. It stores one match for all rows with the same lookup key.
+        boolean storesMatch = join.is("upsertMaterialize") && join.has("inputUpsertKey");
+        if (needsMatch && !storesMatch && !join.isInsertOnly()) {
+            problems.add(join.get("description", String.class) + " cannot retract an updated or deleted row "
+                    + "whose match has changed. Remove FOR SYSTEM_TIME AS OF, or set "
+                    + "'scan.insert-only' = '*' on a left table whose rows never change.");
+        }
+        visit(left, needsMatch ? all(left) : needed);
+        join.inputs().stream().skip(1).forEach(versions -> visit(versions, Set.of()));
+    }
+
+    private void visitJoin(PlanNode join, Set<Integer> needed) {
+        var columns = new HashSet<>(needed);
+        PlanNode.references(join.get("joinSpec.nonEquiCondition", Object.class)).forEach(columns::add);
+        for (int index = 0; index < 2; index++) {
+            String side = index == 0 ? "left" : "right";
+            var own = ofInput(join, index, columns, join.list(side + "UpsertKeys"));
+            IntStream.of(join.get("joinSpec." + side + "Keys", int[].class)).forEach(own::add);
+            if (join.joinType().matches(index == 0 ? "RIGHT|FULL" : "LEFT|FULL|SEMI|ANTI")) {
+                own.add(ROW_COUNT);
+            }
+            visit(join.inputs().get(index), own);
+        }
+    }
+
+    private void visitMultiJoin(PlanNode join, Set<Integer> needed) {
+        var columns = new HashSet<>(needed);
+        PlanNode.references(join.list("joinConditions")).forEach(columns::add);
+        for (int index = 0; index < join.inputs().size(); index++) {
+            var keys = (List<?>) join.list("inputUniqueKeys").get(index);
+            var own = ofInput(join, index, columns, keys);
+            if (((Enum<?>) join.list("joinTypes").get(index)).name().equals("LEFT")) {
+                own.add(ROW_COUNT);
+            }
+            visit(join.inputs().get(index), own);
+        }
+    }
+
+    /** One input's part of a join's columns. Without a key, the join's state compares whole rows. */
+    private static Set<Integer> ofInput(PlanNode join, int index, Set<Integer> columns, List<?> keys) {
+        int first = join.inputs().stream().limit(index).mapToInt(input -> input.columns().size()).sum();
+        var own = all(join.inputs().get(index));
+        if (keys != null && !keys.isEmpty()) {
+            own.removeIf(column -> !columns.contains(first + column));
+        }
+        if (columns.contains(ROW_COUNT)) {
+            own.add(ROW_COUNT);
+        }
+        return own;
+    }
+
+    private static Set<Integer> all(PlanNode node) {
+        return toSet(IntStream.range(0, node.columns().size()));
+    }
+
+    private static Set<Integer> toSet(IntStream columns) {
+        return columns.boxed().collect(Collectors.toCollection(HashSet::new));
+    }
+}

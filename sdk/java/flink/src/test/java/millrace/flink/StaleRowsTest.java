@@ -1,0 +1,157 @@
+package millrace.flink;
+
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.List;
+import org.apache.flink.api.common.typeinfo.Types;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+import org.apache.flink.table.api.Schema;
+import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
+import org.apache.flink.table.connector.ChangelogMode;
+import org.apache.flink.types.Row;
+import org.apache.flink.types.RowKind;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** A query that cannot retract its rows is refused on request. An order's n is the key of its price. */
+class StaleRowsTest extends SqlTestBase {
+    private static final String LOOKUP = " JOIN prices FOR SYSTEM_TIME AS OF o.t p ON o.n = p.k";
+    private static final String TEMPORAL = " JOIN timed_prices FOR SYSTEM_TIME AS OF o.t p ON o.n = p.k";
+    private static final String INSERTS = " /*+ OPTIONS('scan.insert-only' = '*') */";
+    private static final String INNER = "o.k, p.n FROM live o" + LOOKUP;
+    private static final String LEFT = "o.k, p.n FROM live o LEFT" + LOOKUP;
+    private static final String BY_PRICE = "COALESCE(p.n, 0) + o.k, o.k FROM live o LEFT" + LOOKUP;
+    private static final String REFUSING = " /*+ OPTIONS('sink.refuse-stale-rows' = 'true') */ SELECT ";
+    private static final String CHANGED = "whose match has changed";
+
+    @BeforeEach
+    void createTables() {
+        var flink = catalog();
+        for (String name : List.of("orders", "prices", "target")) {
+            flink.executeSql("DROP TABLE IF EXISTS " + name);
+            create(flink, name);
+        }
+        client.transact(put("prices", 1, 100).build());
+        client.transact(put("orders", 1, 1).mergeFrom(put("orders", 2, 1).build()).build());
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {
+        INNER,
+        BY_PRICE,
+        LEFT + " WHERE p.n IS NULL",
+        "0, SUM(p.n) FROM live o LEFT" + LOOKUP,
+        "* FROM prices UNION ALL SELECT " + LEFT,
+        LEFT + " JOIN orders x ON x.k = p.n",
+        "o.k, p.n FROM timed_orders o" + TEMPORAL,
+        "o.k, p.n FROM timed_orders o LEFT" + TEMPORAL,
+    })
+    void aJoinThatForgetsANeededMatchIsRefused(String query) {
+        assertFails(CHANGED, () -> plan(query));
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {
+        "o.k, p.n FROM (SELECT *, PROCTIME() t FROM orders" + INSERTS + ") o" + LOOKUP,
+        "o.k, p.n FROM timed_orders" + INSERTS + " o" + TEMPORAL,
+        "o.n, p.n FROM (SELECT n, COUNT(*), window_time t FROM TABLE(TUMBLE(TABLE timed_orders, "
+            + "DESCRIPTOR(t), INTERVAL '1' DAY)) GROUP BY n, window_start, window_end, window_time) o"
+            + TEMPORAL,
+        "o.k, q.n FROM live o LEFT" + LOOKUP + " LEFT JOIN prices FOR SYSTEM_TIME AS OF o.t q ON p.n = q.k",
+        LEFT + " JOIN orders x ON x.k = o.k",
+        "* FROM upserts",
+        "* FROM upserts WHERE n > 100",
+        "0, SUM(n) FROM upserts",
+        "u.k, u.n + p.n FROM upserts u JOIN prices p ON u.k = p.k",
+        "u.k, u.n + p.n FROM upserts u LEFT JOIN prices p ON u.k = p.k AND u.k < p.n",
+    })
+    void aQueryThatHasItsOldValuesIsAccepted(String query) {
+        assertDoesNotThrow(() -> plan(query));
+    }
+
+    @Test
+    void noQueryIsRefusedByDefault() {
+        assertTrue(tables().explainSql("INSERT INTO target SELECT " + INNER).contains("LookupJoin"));
+    }
+
+    @Test
+    void aSinkWithAFormatRefusesToo() {
+        var flink = tables();
+        flink.useCatalog("default_catalog");
+        declareWithFormat(flink, "plain");
+        flink.useCatalog("c");
+        assertFails(CHANGED, () -> start(flink, "default_catalog.default_database.plain" + REFUSING + INNER));
+    }
+
+    @Test
+    void aLeftJoinDeletesByKey() throws Exception {
+        repriceAndDelete(LEFT, "1=100 2=100", "3=7");
+    }
+
+    @Test
+    void onlyFlink2StoresTheMatchOfEachRow() throws Exception {
+        String setting = "table.optimizer.non-deterministic-update.strategy=TRY_RESOLVE";
+        if (IS_FLINK_2) {
+            repriceAndDelete(BY_PRICE, "101=1 102=2", "10=3", setting);
+        } else {
+            assertFails(CHANGED, () -> plan(BY_PRICE, setting));
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {
+        "u.k, u.n FROM upserts u JOIN prices p ON u.k = p.k AND u.n > p.n",
+        "p.k, u.n FROM prices p LEFT JOIN upserts u ON u.k = p.k",
+        "u.k, u.n FROM prices p JOIN orders o ON o.k = p.k JOIN upserts u ON u.k = p.k AND u.n > p.n",
+        "p.k, u.n FROM prices p JOIN orders o ON o.k = p.k LEFT JOIN upserts u ON u.k = p.k",
+    })
+    void onlyFlink2LacksTheOldRowsOfAnUpsertSource(String query) {
+        String multiJoin = "table.optimizer.multi-join.enabled=" + query.contains("orders");
+        if (IS_FLINK_2) {
+            assertFails("that upsert source has none", () -> plan(query, multiJoin));
+        } else {
+            plan(query);
+        }
+    }
+
+    @Test
+    void aNormalizedUpsertSourceRetracts() throws Exception {
+        start(tables("table.exec.source.cdc-events-duplicate=true"), "target" + REFUSING
+                + "a.k, a.n FROM upserts a JOIN upserts b ON a.k = b.k AND a.n + b.n > 200")
+                .getJobExecutionResult().get();
+        assertEquals("2=120", rows("target"));
+    }
+
+    private static void repriceAndDelete(String query, String before, String after, String... settings)
+            throws Exception {
+        var job = start(tables(settings), "target" + REFUSING + query);
+        awaitRows("target", before, job);
+        client.transact(put("prices", 1, 7).build());
+        client.transact(delete("orders", 1).mergeFrom(delete("orders", 2).build()).build());
+        client.transact(put("orders", 3, 1).build());
+        awaitRows("target", after, job);
+        job.cancel().get();
+    }
+
+    private static void plan(String query, String... settings) {
+        tables(settings).explainSql("INSERT INTO target" + REFUSING + query);
+    }
+
+    private static StreamTableEnvironment tables(String... settings) {
+        var job = new StreamExecutionEnvironment(job());
+        var flink = withCatalog(StreamTableEnvironment.create(job));
+        flink.getConfig().addConfiguration(settings(settings));
+        declareTimed(flink, "orders", "prices");
+        flink.executeSql("CREATE TEMPORARY VIEW live AS SELECT *, PROCTIME() t FROM orders");
+        var upserts = job.fromData(Types.ROW_NAMED(new String[] {"k", "n"}, Types.INT, Types.INT),
+                Row.of(1, 150), Row.ofKind(RowKind.UPDATE_AFTER, 1, 0), Row.of(2, 120));
+        var schema = Schema.newBuilder().column("k", "INT NOT NULL").column("n", "INT").primaryKey("k");
+        flink.createTemporaryView("upserts",
+                flink.fromChangelogStream(upserts, schema.build(), ChangelogMode.upsert()));
+        return flink;
+    }
+}
