@@ -91,7 +91,8 @@ impl SessionHandle {
     }
 
     /// Starts any call of the session, and waits for its result.
-    pub(crate) async fn request(
+    #[doc(hidden)]
+    pub async fn request(
         &self,
         start: impl FnOnce(&mut Session, &mut Cx<'_>, CallId) + Send + 'static,
     ) -> Result<Response, Error> {

@@ -20,6 +20,8 @@ impl Moment {
 
 /// A millisecond in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
+/// A millisecond on the fastest monotonic clock, in true nanoseconds: clocks drift by up to 5 %.
+pub(crate) const FAST_MS_NS: u64 = 950_000;
 const MILLION: u64 = 1_000_000;
 /// Where wall clocks stand about: 2026-01-01, in microseconds.
 const WALL_BASE_US: u64 = 1_767_225_600_000_000;

@@ -18,10 +18,10 @@ use sequencer::leader::Topology;
 
 use crate::archive::Reads;
 use crate::identities::{CopyFile, Identities};
-use crate::ledger_model::{LedgerModel, LedgerServer};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::register::PROBE;
 pub use crate::released::cluster::{Cluster, Member};
+use crate::services::Inbox;
 use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
 
@@ -45,7 +45,7 @@ pub struct NodeProcess {
     out: Vec<Action>,
     jobs: Vec<ProxyJob>,
     catalog_file: Option<CatalogFile>,
-    ledger: Option<LedgerServer>,
+    lookups: Option<Inbox>,
     copy_file: Option<CopyFile>,
 }
 
@@ -56,7 +56,7 @@ type CatalogFile = Arc<Mutex<Option<CatalogSnapshot>>>;
 #[derive(Debug)]
 pub(crate) struct Spawner {
     topology: Topology,
-    knobs: Knobs,
+    pub(crate) knobs: Knobs,
     writers: u64,
     shared: SharedHandle,
     may_grow: bool,
@@ -64,7 +64,8 @@ pub(crate) struct Spawner {
     pub(crate) joined_nodes_lead: bool,
     pub(crate) identities: Identities,
     catalog_files: BTreeMap<NodeId, CatalogFile>,
-    ledger: Option<Arc<Mutex<LedgerModel>>>,
+    /// Without it, nodes refuse lookups in the ledger.
+    pub(crate) lookups: Option<Inbox>,
 }
 
 impl Spawner {
@@ -86,7 +87,7 @@ impl Spawner {
             joined_nodes_lead: false,
             identities: Identities::new(),
             catalog_files,
-            ledger: None,
+            lookups: None,
         }
     }
 
@@ -127,16 +128,14 @@ impl Spawn for Spawner {
                 CatalogSnapshot::decode(&bytes).expect("it was just encoded"),
             );
         }
-        let (mut knobs, ledger) = (
-            self.knobs.clone(),
-            Some(LedgerServer::new(self.ledger.get_or_insert_default().clone())),
-        );
+        let mut knobs = self.knobs.clone();
+        let lookups = self.lookups.clone();
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
             return RunProcess::Node(
-                NodeProcess { catalog_file, ledger, copy_file, ..NodeProcess::new(node, knobs) },
+                NodeProcess { catalog_file, lookups, copy_file, ..NodeProcess::new(node, knobs) },
                 None,
             );
         };
@@ -145,7 +144,7 @@ impl Spawn for Spawner {
             .map(|of| of * knobs.segment_bytes);
         let reads = Reads::new(archive, me.node, rng);
         let process = NodeProcess::new(node.with_archive(budget_bytes), knobs);
-        RunProcess::Node(NodeProcess { catalog_file, ledger, copy_file, ..process }, Some(reads))
+        RunProcess::Node(NodeProcess { catalog_file, lookups, copy_file, ..process }, Some(reads))
     }
 }
 
@@ -180,7 +179,7 @@ impl NodeProcess {
             out: Vec::new(),
             jobs: Vec::new(),
             catalog_file: None,
-            ledger: None,
+            lookups: None,
             copy_file: None,
         }
     }
@@ -212,8 +211,11 @@ impl NodeProcess {
     }
 
     fn step_with(&mut self, step: &mut Step<'_>, input: Input, archive: Option<&Reads>) {
-        if self.ledger.as_mut().is_some_and(|ledger| ledger.step(step, &input)) {
-            return;
+        if let (Input::Message(envelope), Some(inbox)) = (&input, &self.lookups)
+            && let Message::ReadLedger(read) = &envelope.message
+        {
+            let lookup = (envelope.from, (**read).clone());
+            return inbox.lock().expect("a run has one thread").push((step.me.node, lookup));
         }
         let Self { node, knobs, out, jobs, catalog_file, .. } = self;
         // At about one step in sixty.

@@ -19,7 +19,7 @@ use common::Mark;
 use sim::edits::Edits;
 use sim::run::{
     Options, Outcome, run, run_archive, run_kafka, run_liveness, run_old_rebuild, run_operations,
-    run_tables,
+    run_retention, run_tables,
 };
 
 /// The exit code when a seed has failed.
@@ -115,6 +115,7 @@ enum Mode {
     Archive,
     OldRebuild,
     Operations,
+    Retention,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -138,6 +139,9 @@ struct ModeArgs {
     /// Restart and replace nodes, and stop one whenever the status or readiness allows it
     #[arg(long)]
     operations: bool,
+    /// Set policies, move cursors and delete streams, and check what the nodes trim
+    #[arg(long)]
+    retention: bool,
 }
 
 impl Mode {
@@ -149,6 +153,7 @@ impl Mode {
             ModeArgs { archive: true, .. } => Self::Archive,
             ModeArgs { old_rebuild: true, .. } => Self::OldRebuild,
             ModeArgs { operations: true, .. } => Self::Operations,
+            ModeArgs { retention: true, .. } => Self::Retention,
             _ => Self::Native,
         }
     }
@@ -162,6 +167,7 @@ impl Mode {
             Self::Archive => " --archive",
             Self::OldRebuild => " --old-rebuild",
             Self::Operations => " --operations",
+            Self::Retention => " --retention",
         }
     }
 
@@ -174,6 +180,7 @@ impl Mode {
             Self::Archive => run_archive(seed, options),
             Self::OldRebuild => run_old_rebuild(seed, options),
             Self::Operations => run_operations(seed, options),
+            Self::Retention => run_retention(seed, options),
         }
     }
 }

@@ -20,7 +20,6 @@ mod identities;
 #[cfg(feature = "kafka")]
 mod kafka;
 pub mod layout;
-mod ledger_model;
 pub mod network;
 pub mod observe;
 pub mod oracle;
@@ -30,6 +29,7 @@ pub mod register;
 mod released;
 mod repairs;
 pub mod run;
+mod services;
 pub mod shrink;
 pub mod swarm;
 mod tables;

@@ -25,7 +25,9 @@ mod reconfigure;
 #[cfg(test)]
 mod reconfigure_tests;
 mod recorded;
+mod retention_mode;
 mod scrub_rate;
+mod services;
 #[cfg(test)]
 mod verify_tests;
 
@@ -52,6 +54,8 @@ pub use self::old_rebuild::run_old_rebuild;
 #[doc(hidden)]
 pub use self::operations::run_operations;
 pub use self::recorded::{Clients, run_recorded};
+#[doc(hidden)]
+pub use self::retention_mode::run_retention;
 use crate::atlas::Atlas;
 use crate::clock::{MS, Moment};
 use crate::cluster::Spawner;
@@ -60,6 +64,7 @@ use crate::faults::{self, Decision, Fault, Later, Struck};
 use crate::observe::ConsumerId;
 use crate::oracle::{Oracles, Probe, Violation, violated};
 use crate::random::Randomness;
+use crate::services::Services;
 use crate::swarm::Config;
 use crate::workload::{FIRST_CLIENT, Shared, SharedHandle};
 use crate::world::{Happened, World};
@@ -205,6 +210,7 @@ struct Run {
     world: World<Spawner>,
     oracles: Oracles,
     shared: SharedHandle,
+    services: Rc<Services>,
     #[cfg(feature = "kafka")]
     kafka: Option<Rc<crate::kafka::Workload>>,
     archive: Option<Rc<crate::archive::Archive>>,
@@ -295,6 +301,8 @@ impl Run {
         let mut cluster = if config.rates.configure_ms > 0 { cluster.growing() } else { cluster };
         cluster.joined_nodes_lead = config.layout.nodes > 1
             && (config.rates.join_ms == 0 || !config.seed.is_multiple_of(4));
+        let services = shared.borrow().services.clone();
+        cluster.lookups = Some(services.inbox.clone());
         cluster.identities.holds_feature_level = config.seed % 7 == 3;
         let mut world = World::new(config.profile.clone(), randomness, cluster, options.with_text);
         if config.rates.register_failover_ms > 0 {
@@ -310,6 +318,7 @@ impl Run {
             world,
             oracles,
             shared,
+            services,
             #[cfg(feature = "kafka")]
             kafka: None,
             archive: None,
@@ -451,6 +460,7 @@ impl Run {
         while self.world.step(until) {
             self.shared.borrow_mut().expiry.now = self.world.now();
             self.step_archive()?;
+            self.step_services();
             if self.world.now() >= self.next_probe {
                 self.next_probe = self.world.now().plus_ns(PROBE_MS * MS);
                 self.nodes.iter().for_each(|node| self.world.probe_register(*node));

@@ -335,6 +335,11 @@ impl<S: Spawn> World<S> {
         }
     }
 
+    /// Sends a message for a live process.
+    pub(crate) fn send(&mut self, envelope: Envelope) {
+        self.effect(envelope.from.peer(), Effect::Send(Box::new(envelope)));
+    }
+
     /// Starts the next life of a node; one that is lost has none.
     pub fn start(&mut self, node: NodeId) {
         if self.lost == Some(node) {

@@ -4,6 +4,8 @@ use core::fmt::Display;
 
 use millrace_client::Code;
 
+use crate::runtime::has_bug;
+
 pub(crate) type Result<T, E = Error> = core::result::Result<T, E>;
 
 /// Messages quote values and statements, which may be large.
@@ -75,7 +77,9 @@ impl From<millrace_client::Error> for Error {
     fn from(error: millrace_client::Error) -> Self {
         if error.is_outcome_unknown() {
             let message = format!("the transaction may have committed, or may still: {error}");
-            return Self::new("08007", message).with(Cause::Other);
+            let cause =
+                if has_bug("unknown_outcome_replayed") { Cause::Transient } else { Cause::Other };
+            return Self::new("08007", message).with(cause);
         }
         let state = match error.code() {
             // A replay finds out what has become of the table.

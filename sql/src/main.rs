@@ -12,8 +12,11 @@ mod execute;
 mod expr;
 mod limits;
 mod memory;
+mod runtime;
 mod session;
 mod settings;
+#[cfg(test)]
+mod simulation;
 mod syntax;
 mod table;
 mod transaction;
@@ -28,7 +31,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow};
 use clap::{Parser, value_parser};
-use passwords::random_bytes as random;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};

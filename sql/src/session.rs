@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use crate::error::{Error, Result, fail};
 use crate::execute::{self, Description, Reply, Request};
+use crate::runtime::timeout;
 use crate::settings::Settings;
 use crate::syntax::{Copy, Statement};
 use crate::table::{Catalog, Workspace};
@@ -190,7 +191,7 @@ impl Session {
             match limit {
                 None => cancelled.await,
                 Some(limit) => {
-                    if tokio::time::timeout(limit, cancelled).await.is_err() {
+                    if timeout(limit, cancelled).await.is_err() {
                         return Error::new("57014", "canceling statement due to statement timeout");
                     }
                 }

@@ -8,20 +8,18 @@
 use core::pin::pin;
 use core::time::Duration;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::BytesMut;
 use chrono::{DateTime, NaiveDateTime};
 use millrace_client::{Attempts, RunOptions};
 use ring::digest::{self, SHA256};
-use tokio::time::{Instant, sleep};
 
 use crate::error::{Cause, Error, Result, check_limit};
 use crate::execute::{Context, Reply, Request, State};
 use crate::expr::Environment;
 use crate::limits::HISTORY_BYTES_MAX;
 use crate::memory::Reservation;
-use crate::random;
+use crate::runtime::{Instant, has_bug, now_us, random, sleep};
 use crate::settings::Settings;
 use crate::syntax::Statement;
 use crate::table::Catalog;
@@ -65,7 +63,7 @@ impl Transaction {
             attempts: catalog.db.attempts(RunOptions::new()),
             catalog,
             timeout,
-            began: DateTime::from_timestamp_micros(now_us() as i64).unwrap_or_default().naive_utc(),
+            began: DateTime::from_timestamp_micros(now_us()).unwrap_or_default().naive_utc(),
             first_settings: settings.clone(),
             history: Vec::new(),
             history_bytes: 0,
@@ -88,7 +86,10 @@ impl Transaction {
         if !matches!(*request.statement, Statement::Commit | Statement::RollbackTo(_)) {
             self.history_memory.grow_to(history_bytes)?;
         }
-        let step = Step { request, first_id: now_us() << 72 | u128::from_le_bytes(random()) >> 56 };
+        let step = Step {
+            request,
+            first_id: (now_us() as u128) << 72 | u128::from_le_bytes(random()) >> 56,
+        };
         let started = Instant::now();
         let mut interrupt = pin!(interrupt);
         loop {
@@ -107,7 +108,9 @@ impl Transaction {
             }
             let Err(Error { cause: cause @ (Cause::Transient | Cause::Other), .. }) = result else {
                 self.history_bytes = history_bytes;
-                self.history.push((step, digest_of(&result)));
+                if result.is_ok() || !has_bug("errors_not_replayed") {
+                    self.history.push((step, digest_of(&result)));
+                }
                 return result;
             };
             self.attempt = None;
@@ -135,7 +138,7 @@ impl Transaction {
         for (step, sent) in &self.history {
             match step.execute(&mut state, &self.catalog, &tx, self.began).await {
                 Err(error) if error.cause != Cause::Statement => return Err(error),
-                result if digest_of(&result) == *sent => {}
+                result if digest_of(&result) == *sent || has_bug("replay_unchecked") => {}
                 _ => {
                     let why = "could not serialize access: a concurrent commit has changed an earlier result";
                     return Err(Error::new("40001", why).with(Cause::Other));
@@ -191,8 +194,4 @@ fn digest_of(result: &Result<Reply>) -> Digest {
         }
     }
     hash.finish().as_ref().try_into().expect("32 bytes")
-}
-
-fn now_us() -> u128 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
 }

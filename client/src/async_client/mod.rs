@@ -137,16 +137,15 @@ impl Client {
         options: ConnectOptions,
     ) -> Result<Self, ConnectError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        let (close, close_request) = mpsc::channel(1);
-        let shared = Arc::new(Shared { slots: Semaphore::new(QUEUED_CALLS_MAX), close });
         let (first, connected) = oneshot::channel();
         let (endpoint, events) =
             transport::QuicEndpoint::client(&options.tls, options.quic.clone())?;
         let (handle, jobs) = SessionHandle::new();
+        let (client, close_request) = Self::on_session(handle);
         let inputs = driver::Inputs { jobs, events, close_request };
         tokio::spawn(driver::run(endpoint, inputs, addresses, options, first));
         match connected.await {
-            Ok(Ok(())) => Ok(Self { handle, shared }),
+            Ok(Ok(())) => Ok(client),
             Ok(Err(why)) => Err(ConnectError::Unreachable(why)),
             Err(_) => Err(ConnectError::Unreachable(
                 "the client's background task has stopped".to_owned(),
@@ -178,6 +177,14 @@ impl Client {
     pub async fn submit(&self, transaction: Transaction) -> CommitFuture {
         let verdict = self.start(|session, cx, call| session.commit(cx, call, transaction)).await;
         CommitFuture { verdict }
+    }
+
+    /// Wraps a session that the caller drives. The receiver gets requests to close; dropping it closes.
+    #[doc(hidden)]
+    pub fn on_session(handle: SessionHandle) -> (Self, mpsc::Receiver<()>) {
+        let (close, close_request) = mpsc::channel(1);
+        let shared = Arc::new(Shared { slots: Semaphore::new(QUEUED_CALLS_MAX), close });
+        (Self { handle, shared }, close_request)
     }
 
     async fn call(

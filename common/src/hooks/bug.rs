@@ -192,6 +192,12 @@ bugs! {
     TtlNotReplaced "A03" "A row keeps its TTL after a put without one." ["I32"],
     BatchDependent "B03" "A client batches a transaction with one that writes what it read."
         ["O1" "workload"],
+    GroupsIgnored "T03" "Cursors trim records that a Kafka group has not read." ["I38"],
+    UnseenTrimmed "T04" "Retention trims a stream that a subscription by prefix has not reached." ["I26"],
+    WritesUnnoticed "T05" "A new record does not make retention examine its stream." ["I39"],
+    AbandonedDroppedEarly "T06" "An abandoned consumer loses its cursors when it is reported." ["I38"],
+    LossUnrecorded "T07" "A purge drops cursors without recording what they had not read." ["I38"],
+    PurgeStopsAtFloor "T08" "A purge leaves the records after the stream's floor." ["I39"],
 }
 
 /// The active injected bug, if any, by its index among the bugs of all types.

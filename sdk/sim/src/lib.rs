@@ -33,6 +33,8 @@
 mod environment;
 mod failure;
 mod panics;
+#[doc(hidden)]
+pub mod runtime;
 mod search;
 mod simulation;
 mod watchdog;

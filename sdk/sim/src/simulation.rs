@@ -26,7 +26,7 @@ const REPEAT_STRIDE: u64 = 10;
 #[must_use]
 pub struct Simulation {
     seeds: Range<u64>,
-    setup: Setup,
+    pub(crate) setup: Setup,
 }
 
 /// The totals of a simulation that passed.

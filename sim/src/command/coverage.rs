@@ -86,6 +86,17 @@ const OPERATIONS_COUNTS: [&str; 10] = [
     "operations.joined_leader_lost",
     "operations.lost_while_impaired",
 ];
+const RETENTION_COUNTS: [&str; 9] = [
+    "retention.abandoned",
+    "retention.age",
+    "retention.audit",
+    "retention.cursor",
+    "retention.group",
+    "retention.lease",
+    "retention.loss_recorded",
+    "retention.purge",
+    "retention.size",
+];
 /// One run in so many may be beyond the promise, and `BEYOND_PROMISE_MARGIN` more by chance.
 const SEEDS_PER_BEYOND_PROMISE: u64 = 100;
 const BEYOND_PROMISE_MARGIN: u64 = 2;
@@ -116,6 +127,7 @@ pub(super) const fn due_counts(seeds: u64, mode: Mode) -> &'static [&'static str
         Mode::Archive => &ARCHIVE_COUNTS,
         Mode::OldRebuild => &["configure.old_rebuild"],
         Mode::Operations => &OPERATIONS_COUNTS,
+        Mode::Retention => &RETENTION_COUNTS,
     }
 }
 

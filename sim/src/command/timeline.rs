@@ -21,6 +21,7 @@ pub(super) fn draw(
         Mode::Archive => Clients::Archive,
         Mode::OldRebuild => Clients::OldRebuild,
         Mode::Operations => Clients::Operations,
+        Mode::Retention => Clients::Retention,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

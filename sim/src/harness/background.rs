@@ -1,13 +1,10 @@
-//! The process that enforces retention and compacts tables, as a node would, and commits the rivals of forced
-//! conflicts.
+//! The process that compacts tables, as a node would, and commits the rivals of forced conflicts.
 
 use core::cell::RefCell;
 use core::time::Duration;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use client::Transaction;
-use client::internal::unseen_streams;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use futures_channel::mpsc;
@@ -17,7 +14,7 @@ use futures_util::future::join;
 use super::state::Slot;
 use super::{Body, Sim};
 
-const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
 /// Far below a node's 256 KiB, so that the small tables of tests get snapshots.
 const DIRTY_BYTES_MIN: u64 = 1 << 10;
 const RIVAL_RETRY: Duration = Duration::from_millis(10);
@@ -34,7 +31,7 @@ pub(super) fn body() -> (mpsc::UnboundedSender<Rival>, Body) {
     let rivals = RefCell::new(Some(rivals));
     let body = Body::new(async move |sim| {
         let rivals = rivals.take().expect("this process never restarts");
-        join(commit_rivals(&sim, rivals), enforce_retention(&sim)).await;
+        join(commit_rivals(&sim, rivals), compact_tables(&sim)).await;
         Ok(())
     });
     (sender, body)
@@ -50,28 +47,14 @@ async fn commit_rivals(sim: &Sim, mut rivals: mpsc::UnboundedReceiver<Rival>) {
 }
 
 /// Whatever fails is tried again in the next pass.
-async fn enforce_retention(sim: &Sim) {
-    let (mut ages, mut served_since) = (Arc::new(VersionAges::default()), sim.now());
+async fn compact_tables(sim: &Sim) {
+    let mut ages = VersionAges::default();
     let mut compactor = TableCompactor::default();
     compactor.dirty_bytes_min = DIRTY_BYTES_MIN;
     loop {
-        sim.sleep(RETENTION_INTERVAL).await;
-        let (Ok(ledger), Ok(version)) =
-            (sim.session.list_retention().await, sim.session.read_version().await)
-        else {
-            served_since = sim.now();
-            continue;
-        };
-        Arc::make_mut(&mut ages).observe(sim.executor.now(), version);
-        let streams = Vec::from_iter(ledger.into_iter().map(|(stream, _)| stream));
-        let Ok(unseen) = unseen_streams(&sim.session, &streams).await else { continue };
-        for stream in streams.into_iter().filter(|stream| !unseen.contains_key(stream)) {
-            let (ages, served_for) = (ages.clone(), sim.now() - served_since);
-            let enforce = sim.session.call(move |session, cx, call| {
-                session.enforce_retention_measured(cx, call, stream, ages, served_for);
-            });
-            drop(enforce.await);
-        }
+        sim.sleep(COMPACTION_INTERVAL).await;
+        let Ok(version) = sim.session.read_version().await else { continue };
+        ages.observe(sim.executor.now(), version);
         drop(compactor.pass(&sim.session, &ages).await);
     }
 }

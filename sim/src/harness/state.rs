@@ -75,7 +75,7 @@ impl State {
         let (rivals, body) = background::body();
         let (slots, actions, result) = Default::default();
         let state = Self { context: Context::new(recorder, rng), rivals, slots, actions, result };
-        state.add("(retention)", body);
+        state.add("(compaction)", body);
         state.add("test", test);
         Rc::new(state)
     }

@@ -7,7 +7,7 @@ use common::Prng;
 
 use super::{LIVENESS_MS, MS, Options, Outcome, Run, WARM_UP_MS_MAX, run_with};
 use crate::faults::Fault;
-use crate::oracle::Violation;
+use crate::oracle::{Violation, violated};
 use crate::random::Randomness;
 use crate::swarm::Config;
 use crate::tables;
@@ -15,6 +15,8 @@ use crate::workload::FIRST_CLIENT;
 
 /// Creating topics or tables takes several times the commits of the native warm-up.
 pub(super) const WARM_UP_MS: u64 = 4 * WARM_UP_MS_MAX;
+/// The longest pause between two passes of retention.
+const PASS_TICKS_MAX: u64 = 20;
 
 /// Runs a seed with applications of `millrace-client`. `Outcome::struck` also counts what they did.
 #[must_use]
@@ -25,12 +27,22 @@ pub fn run_tables(seed: u64, options: &Options) -> Outcome {
 pub(super) fn tables_phases(run: &mut Run, tick: Duration) -> Result<(), Violation> {
     let workload = Rc::new(tables::Workload::new(run.clients.len(), tick, &run.shared.borrow()));
     run.shared.borrow_mut().tables = Some(workload.clone());
+    let pass_ticks =
+        Randomness::new(run.config.seed).stream("retention", 0).between(1, PASS_TICKS_MAX);
+    run.enforce_retention(tick * pass_ticks as u32);
     run.start_all();
     run.until("tables", WARM_UP_MS, |_| workload.have_all_reached(tables::Phase::Opened))?;
     run.through_chaos()?;
     workload.is_stopping.set(true);
     for phase in [tables::Phase::Written, tables::Phase::Checked] {
-        run.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.have_all_reached(phase))?;
+        let ended =
+            run.until(&format!("{phase:?}"), LIVENESS_MS, |_| workload.have_all_reached(phase));
+        if let (Err(Violation { rule: "O16.liveness", detail }), Some(awaited)) =
+            (&ended, &*workload.awaited.borrow())
+        {
+            violated!("I39.kept", "{awaited}; {:?}; {detail}", run.services.errors.borrow());
+        }
+        ended?;
     }
     run.struck.extend(workload.counts.take());
     Ok(())

@@ -23,6 +23,7 @@ use crate::world::Isolation;
 
 /// The time limit is checked this often.
 const SLICE_MS: u64 = 100;
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the leader stays down in a forced failover.
 const FAILOVER_MS: u64 = 1_000;
 /// More actions at one moment are a busy loop between processes.
@@ -116,6 +117,7 @@ impl Run {
     /// Ends with a violation in any case: [`OVER`] if the test has a result.
     fn through_test(&mut self, driver: Driver, time_limit: Duration) -> Result<(), Violation> {
         self.oracles.allow_all_trims();
+        self.enforce_retention(RETENTION_INTERVAL);
         self.start_all();
         self.until("the first epoch", WARM_UP_MS_MAX, |run| {
             !run.world.register_state().generations.is_empty()

@@ -48,6 +48,7 @@ impl Run {
 
     pub(super) fn judge_one(&mut self, happened: &Happened) -> Result<(), Violation> {
         self.record(happened);
+        self.watch_services(happened)?;
         if self.judge_stranger(happened)? {
             return Ok(());
         }

@@ -27,6 +27,9 @@ pub enum Clients {
     OldRebuild,
     /// As in `sim run --operations`.
     Operations,
+    /// As in `sim run --retention`.
+    #[doc(hidden)]
+    Retention,
 }
 
 /// Runs a seed and records its timeline.
@@ -46,6 +49,10 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
         Clients::Kafka => run_async(seed, options, |run, tick, rng| {
             run.recorder = Some(recorder.clone());
             super::kafka_mode::kafka_phases(run, tick, rng, options)
+        }),
+        Clients::Retention => run_async(seed, options, |run, tick, rng| {
+            run.recorder = Some(recorder.clone());
+            super::retention_mode::retention_phases(run, tick, rng)
         }),
         Clients::Tables => run_async(seed, options, |run, tick, _| {
             run.recorder = Some(recorder.clone());

@@ -15,6 +15,7 @@ mod gateway;
 mod history;
 mod leases;
 mod orders;
+mod retention;
 mod served;
 mod typed;
 mod writers;
@@ -28,6 +29,7 @@ use api::Gateway;
 use client::handle::SessionHandle;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
+use common::retention::Policy;
 use common::{Code, NodeId, Prng};
 use futures_util::future::{join, join_all, join4, join5};
 use millrace_client::gateway::RowSource;
@@ -35,6 +37,7 @@ use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Strea
 
 use self::consumers::Stored;
 use self::history::History;
+use crate::services::Promises;
 use crate::tasks::{Executor, Tasks};
 use crate::workload::Shared;
 
@@ -44,6 +47,10 @@ pub(crate) struct Workload {
     /// Once set, each writer commits once more and ends.
     pub(crate) is_stopping: Cell<bool>,
     pub(crate) counts: RefCell<BTreeMap<&'static str, u64>>,
+    /// The stream whose trim the last check awaits.
+    pub(crate) awaited: RefCell<Option<String>>,
+    /// If set, the processes run the retention mode's workload instead.
+    promises: Option<Rc<Promises>>,
     tick: Duration,
     process_count: usize,
     may_rot: bool,
@@ -87,7 +94,8 @@ struct Connection {
 impl Workload {
     pub(crate) fn new(process_count: usize, tick: Duration, run: &Shared) -> Self {
         let (may_rot, has_old_connections) = (run.may_rot, run.has_old_connections());
-        Self { tick, may_rot, has_old_connections, process_count, ..Self::default() }
+        let promises = run.services.promises.get().cloned();
+        Self { promises, tick, may_rot, has_old_connections, process_count, ..Self::default() }
     }
 
     pub(crate) fn start_process(self: Rc<Self>, node: NodeId, rng: &mut Prng) -> Tasks {
@@ -117,8 +125,18 @@ impl Workload {
 
 impl Application {
     async fn run(self) {
+        if let Some(promises) = &self.workload.promises {
+            return Box::pin(self.run_retention(promises)).await;
+        }
         let source = self.start_table_server(self.retrying(async || self.database().await).await);
         let open = self.retrying(async || self.connect(source.clone()).await).await;
+        // The last check, and a service that starts late, read these streams from the start.
+        for stream in [&open.journal, &open.sequence] {
+            self.retrying(async || {
+                Ok(self.session.set_policy(stream.id(), Policy::UNLIMITED).await?)
+            })
+            .await;
+        }
         let (service, feed) = self.retrying(async || self.start_service(&open).await).await;
         // The final check waits for this consumer, so its cursor must exist.
         self.retrying(async || self.subscribe(&open).await).await;
@@ -140,10 +158,7 @@ impl Application {
                 self.repeat(async || self.if_supported(self.renew_lease(&open.db).await)),
             ));
             join4(transactions, orders, sequence, others).await;
-            self.reach(Phase::Written);
-            while !self.workload.have_all_reached(Phase::Written) {
-                self.pause(5).await;
-            }
+            self.wait_for_writers().await;
             self.retrying(async || self.check(&open).await).await;
             self.retrying(async || self.check_orders(&open.db).await).await;
             self.reach(Phase::Checked);
@@ -278,6 +293,13 @@ impl Application {
                 Ok(())
             }
             result => result,
+        }
+    }
+
+    async fn wait_for_writers(&self) {
+        self.reach(Phase::Written);
+        while !self.workload.have_all_reached(Phase::Written) {
+            self.pause(5).await;
         }
     }
 

@@ -49,16 +49,9 @@ impl Application {
         }
         // A faster consumer must not trim what the projection has not seen.
         db.mark_applied("fast", &[&streams[0]], db.latest_version().await?).await?;
-        let (stream, now) = (streams[0].id(), self.executor.wall());
-        if !unseen_streams(&self.session, &[stream]).await?.is_empty() {
+        if !unseen_streams(&self.session, &[streams[0].id()]).await?.is_empty() {
             self.count("tables.unseen_streams");
-            return Ok(());
         }
-        let enforce =
-            move |session: &mut client::session::Session, cx: &mut common::Cx<'_>, call| {
-                session.enforce_retention(cx, call, stream, now);
-            };
-        drop(self.session.call(enforce).await);
         Ok(())
     }
 
@@ -170,6 +163,6 @@ impl Projection {
 fn checked(batch: Result<Batch>) -> Result<Batch> {
     batch.inspect_err(|error| {
         let is_gap = error.code() == Code::Corrupt && error.to_string().contains("was expected");
-        assert!(!is_gap, "I26: {error}");
+        assert!(!is_gap && error.code() != Code::Trimmed, "I26: {error}");
     })
 }

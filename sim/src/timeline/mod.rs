@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::clock::Moment;
 use crate::faults::Fault;
+use crate::services::is_service;
 use crate::workload::FIRST_CLIENT;
 use crate::world::Happened;
 
@@ -125,6 +126,7 @@ impl Recorder {
 
     pub(crate) fn observe(&self, at: Moment, happened: &Happened) {
         let (node, kind, text) = match happened {
+            Happened::Began(peer) | Happened::Crashed(peer, _) if is_service(peer.node) => return,
             // A user's process has recorded it already, ahead of what it did in its first step.
             Happened::Began(peer) if self.timeline().names.contains_key(&peer.node) => return,
             Happened::Began(peer) => (peer.node, Kind::Start, "starts".to_owned()),

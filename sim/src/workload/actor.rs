@@ -19,6 +19,7 @@ use crate::harness;
 use crate::kafka::Host;
 use crate::observe::Observation;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
+use crate::services::is_service;
 use crate::tasks::{Tasks, WAKE};
 
 /// The actor's own timers; the session's are below.
@@ -141,8 +142,11 @@ impl Actor {
     pub fn new(me: Peer, shared: &SharedHandle, writers: u64, rng: &mut Prng) -> Self {
         let is_writer = me.node.0 - FIRST_CLIENT < writers;
         let knobs = Rc::new(shared.borrow().knobs.clone());
-        let archive = shared.borrow().archive.clone().and_then(|of| of.start_process(me.node, rng));
-        let has_workload = archive.is_none();
+        let background = match is_service(me.node) {
+            true => Some(shared.borrow().services.clone().start_process(me.node, rng)),
+            false => shared.borrow().archive.clone().and_then(|of| of.start_process(me.node, rng)),
+        };
+        let has_workload = background.is_none();
         #[cfg(feature = "kafka")]
         let gateway = shared
             .borrow()
@@ -152,12 +156,13 @@ impl Actor {
             .map(|of| Host::new(of, me.node, &knobs, rng));
         #[cfg(feature = "kafka")]
         let is_writer = is_writer && gateway.is_none();
-        let application =
-            archive.or_else(|| Some(shared.borrow().tables.clone()?.start_process(me.node, rng)));
+        let application = background
+            .or_else(|| Some(shared.borrow().tables.clone()?.start_process(me.node, rng)));
         let auditor = shared.borrow().auditor.clone().filter(|_| me.node == AUDITOR);
         let application = application.or_else(|| Some(auditor?.start_process(rng)));
         let now = shared.borrow().expiry.now;
-        let user = shared.borrow().test.clone().map(|of| harness::Host::new(of, me.node, now, rng));
+        let test = shared.borrow().test.clone().filter(|_| has_workload);
+        let user = test.map(|of| harness::Host::new(of, me.node, now, rng));
         let is_consumer = has_workload && !is_writer && me.node != AUDITOR && user.is_none();
         let io = Io {
             session: Session::new(me.endpoint(Role::Client)),

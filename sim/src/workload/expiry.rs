@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::session::Enforced;
 use common::{StreamId, Version};
 
-use crate::clock::Moment;
+use crate::clock::{FAST_MS_NS, Moment};
 use crate::observe::TxnId;
 
-/// A millisecond on the fastest monotonic clock, in true nanoseconds: clocks drift by up to 5 %.
-const FAST_MS_NS: u64 = 950_000;
 /// The age limit of the streams in [`ExpiryCheck::age_only`].
 pub(super) const FIXED_AGE_MS: u64 = 500;
 

@@ -181,6 +181,7 @@ pub struct Shared {
     pub(crate) kafka: Option<Rc<crate::kafka::Workload>>,
     /// If set, every client is an application with tables.
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
+    pub(crate) services: Rc<crate::services::Services>,
     /// Set in the archive mode.
     pub(crate) archive: Option<Rc<crate::archive::Archive>>,
     /// Set if the seed audits.
@@ -235,8 +236,9 @@ impl Shared {
         if is_old { common::wire::PROTOCOL_MIN } else { common::wire::PROTOCOL }
     }
 
+    /// Such a connection stays for the whole run, so a user's test could never use a recent feature.
     pub(crate) const fn has_old_connections(&self) -> bool {
-        self.seed % 2 == 1
+        self.seed % 2 == 1 && self.test.is_none()
     }
 
     /// Writers delete no streams in this run.
@@ -276,6 +278,7 @@ impl Shared {
             #[cfg(feature = "kafka")]
             kafka: None,
             tables: None,
+            services: Rc::default(),
             archive: None,
             auditor: None,
             test: None,

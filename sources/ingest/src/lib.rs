@@ -34,6 +34,7 @@ mod pipeline;
 mod position;
 mod resume;
 mod retry;
+mod runtime;
 mod sources;
 mod streams;
 mod table;

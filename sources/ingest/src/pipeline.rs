@@ -14,6 +14,7 @@ use common::{Code, Refusal};
 use crate::ingester::{Ingester, PIPELINE_MAX};
 use crate::position::Position;
 use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, client_code, transient};
+use crate::runtime::{has_bug, sleep};
 
 /// Record bytes in flight. A larger transaction is sent alone.
 const PIPELINE_BYTES_MAX: usize = 4 << 20;
@@ -120,7 +121,7 @@ impl<'a, F: FnMut(Duration)> Pipeline<'a, F> {
         if oldest.failures == 2 {
             tracing::warn!("{origin}: retrying the commit: {error}");
         }
-        tokio::time::sleep(RETRY_DELAY * oldest.failures).await;
+        sleep(RETRY_DELAY * oldest.failures).await;
         oldest.failures = ATTEMPTS_MAX.min(oldest.failures + 1);
         self.resubmit().await.context(origin)
     }
@@ -133,10 +134,11 @@ impl<'a, F: FnMut(Duration)> Pipeline<'a, F> {
                 return Err(error);
             }
             tracing::warn!("waiting for disk space: {error}");
-            tokio::time::sleep(RETRY_DELAY * ATTEMPTS_MAX).await;
+            sleep(RETRY_DELAY * ATTEMPTS_MAX).await;
         }
         let stored = self.ingester.stored();
         match self.pending.iter().position(|pending| pending.position == *stored) {
+            Some(_) if has_bug("stored_commits_resent") => {}
             Some(index) => self.acknowledge(index + 1),
             None if *stored == before => {}
             None => {

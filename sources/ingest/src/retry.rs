@@ -6,6 +6,8 @@ use anyhow::Result;
 use client::Error;
 use common::Code;
 
+use crate::runtime::sleep;
+
 /// Attempts at a request. Each waits for the cluster until the client's timeout.
 pub(crate) const ATTEMPTS_MAX: u32 = 50;
 
@@ -18,7 +20,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -
             Err(error) if transient(&error).is_some() => {}
             outcome => return outcome,
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        sleep(RETRY_DELAY).await;
     }
     request().await
 }

@@ -13,6 +13,7 @@ use common::{Code, Filter, Refusal, StreamId, TimeKind, TimeRange, Version};
 use crate::change::TableName;
 use crate::fingerprint::fingerprint;
 use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, client_code, retry, transient};
+use crate::runtime::sleep;
 
 /// Characters of a schema or table name that a sanitized name keeps: PostgreSQL's identifier limit.
 const IDENTIFIER_CHARS_MAX: usize = 63;
@@ -209,7 +210,7 @@ pub(crate) async fn find_stored<T>(
             return Err(error);
         }
         attempt_count += 1;
-        tokio::time::sleep(RETRY_DELAY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 

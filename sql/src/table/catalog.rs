@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use millrace_client::{Code, Database, Stream, Table};
-use tokio::time::Instant;
 
 use super::Definition;
 use crate::error::{Result, fail, unsupported};
 use crate::lock;
+use crate::runtime::{Instant, sleep};
 
 const LEASE: Duration = Duration::from_millis(200);
 const ENTRIES_MAX: usize = 10_000;
@@ -68,7 +68,7 @@ impl Catalog {
 
     /// Returns once no frontend uses a definition from before the call. Clocks may drift by a tenth.
     pub(crate) async fn outlast_leases() {
-        tokio::time::sleep(LEASE + LEASE / 10).await;
+        sleep(LEASE + LEASE / 10).await;
     }
 
     async fn look_up(&self, name: &str) -> Result<Option<Entry>> {

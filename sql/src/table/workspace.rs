@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use millrace_client::{Table, Transaction};
-use tokio::time::Instant;
 
 use super::{Catalog, Definition, Relation};
 use crate::error::{Error, Result, check_limit, fail, unsupported};
 use crate::limits::TRANSACTION_BYTES_MAX;
+use crate::runtime::Instant;
 
 #[derive(Clone, Default)]
 pub(crate) struct Workspace {

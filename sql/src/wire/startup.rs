@@ -22,9 +22,9 @@ use super::socket::Socket;
 use super::{Failure, Outcome, violation};
 use crate::access::Access;
 use crate::error::{Error, Result, fail, unsupported};
+use crate::lock;
 use crate::session::Session;
 use crate::settings::Settings;
-use crate::{lock, random};
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Slows down password guessing.
@@ -150,7 +150,10 @@ impl Server {
         if sessions.len() >= self.access.options.connections_max.into() {
             fail!("53300", "too many clients: --connections-max is {}", sessions.len());
         }
-        let key = [i32::from_le_bytes(random()) & i32::MAX, i32::from_le_bytes(random())];
+        let key = [
+            i32::from_le_bytes(passwords::random_bytes()) & i32::MAX,
+            i32::from_le_bytes(passwords::random_bytes()),
+        ];
         sessions.insert(key, Arc::downgrade(&session.cancel));
         Ok(key)
     }

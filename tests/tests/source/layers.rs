@@ -20,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("millrace-client", &["common", "client"]),
     ("api", &["common", "client", "millrace-client"]),
     ("tables", &["common", "client", "millrace-client"]),
+    ("retention", &["common", "client", "audit", "status"]),
     ("api-listener", &["common", "client", "millrace-client", "api", "status"]),
     ("table-store", &["common", "client", "tables"]),
     ("millrace-python", &["millrace-client"]),
@@ -48,6 +49,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "audit",
             "api",
             "tables",
+            "retention",
             "status",
         ],
     ),
@@ -73,6 +75,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "api",
             "api-listener",
             "table-store",
+            "retention",
             "tables",
             "status",
         ],
@@ -165,7 +168,12 @@ fn machines_can_not_reach_a_clock_a_runtime_or_a_socket() {
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for root in ["../node/host/src", "../sources/ingest/src"] {
+    for root in [
+        "../node/host/src",
+        "../sources/ingest/src",
+        "../services/archive/src",
+        "../services/retention/src",
+    ] {
         let mut imports = Imports::new();
         for entry in std::fs::read_dir(root).unwrap() {
             let path = entry.unwrap().path();

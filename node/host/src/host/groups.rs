@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
 use client::async_client::Client;
-use common::message::Place;
-use common::{Offset, StreamId, Version};
+use common::{Offset, StreamId};
 use kafka::report::GroupOffsets;
 use kafka_listener::TokioRuntime;
 
@@ -18,30 +17,6 @@ pub(super) struct Groups(OnceCell<GroupOffsets>, NodeCatalog);
 impl Groups {
     pub(super) const fn new(catalog: NodeCatalog) -> Self {
         Self(OnceCell::new(), catalog)
-    }
-
-    /// For each of the streams, the last version that all of its groups have passed, if that is known.
-    pub(super) async fn passed(
-        &self,
-        client: &Client,
-        streams: &[StreamId],
-    ) -> Result<BTreeMap<StreamId, Version>> {
-        let mut passed = BTreeMap::new();
-        if streams.is_empty() {
-            return Ok(passed);
-        }
-        let lowest = self.lowest(client).await?;
-        for stream in streams {
-            let Some(offset) = lowest.get(stream) else {
-                passed.insert(*stream, Version::MAX);
-                continue;
-            };
-            match client.handle().locate(*stream, Place::Offset(*offset)).await {
-                Ok((version, _)) => drop(passed.insert(*stream, version)),
-                Err(error) => tracing::warn!("cursors do not trim {stream} in this pass: {error}"),
-            }
-        }
-        Ok(passed)
     }
 
     /// The lowest committed offset of each stream that has one.

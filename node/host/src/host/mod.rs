@@ -2,20 +2,16 @@
 //!
 //! The module `shell` has the event loop. The others are its parts, and know nothing of it.
 
-mod abandoned;
 mod ages;
 mod api;
 mod archive;
-mod audit;
 mod catalog_file;
 mod certificate;
 mod config;
 mod credentials;
 mod damage_file;
-mod deletions;
 mod directory;
 mod disk;
-mod due;
 mod enforcer;
 mod expiry;
 mod forwarded;
@@ -24,15 +20,12 @@ mod groups;
 mod guard;
 mod http;
 mod idle;
-mod last_cursors;
-mod ledger_reads;
 mod machine;
 mod mesh;
 mod monitor;
 mod network;
 mod peers;
 mod proxy_threads;
-mod purge;
 mod register;
 mod rejoin;
 mod released;
@@ -48,7 +41,6 @@ mod table_reads;
 mod tables;
 mod throttle;
 mod timers;
-mod wakeups;
 mod watch;
 
 #[doc(hidden)]

@@ -4,12 +4,12 @@ use common::record::Record;
 use serde_json::json;
 
 use super::database::{BinlogPosition, Origin};
-use super::metrics::now_us;
 use super::values::Json;
 use crate::change::TableName;
 use crate::checkpoint::{Header, Point};
 use crate::keyed::{Image, KeyedChange};
 use crate::lsn::Lsn;
+use crate::runtime::now_us;
 
 /// Writes the envelopes of one table.
 pub(super) struct Envelopes {

@@ -4,14 +4,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::time::{Instant, timeout_at};
 
 use super::database::{Database, Event, Feed, diverged, interrupted, missing, unexpected};
-use super::metrics::now_us;
 use super::session::Session;
 use super::socket::{SILENCE_MAX, within};
 use super::state::TableState;
 use crate::checkpoint::{Checkpoint, Header, Part, Point};
+use crate::runtime::{Instant, now_us, timeout_at};
 
 /// How often an idle checkpoint is stored and confirmed, and ownership and lag are checked.
 const TICK: Duration = Duration::from_secs(1);

@@ -1,7 +1,9 @@
 //! The progress of a running source.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+
+use crate::runtime::now_us;
 
 /// A handle to a source's progress, which other threads may read.
 #[derive(Clone, Debug, Default)]
@@ -50,8 +52,4 @@ impl Progress {
         let lag_us = now_us().saturating_sub(self.complete_at_us?);
         Some(Duration::from_micros(lag_us.try_into().unwrap_or(0)))
     }
-}
-
-pub(super) fn now_us() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_micros() as i64)
 }

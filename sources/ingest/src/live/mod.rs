@@ -25,6 +25,8 @@ mod properties;
 mod reconcile;
 mod row_index;
 mod session;
+#[cfg(test)]
+mod simulation;
 mod sink;
 mod socket;
 mod state;
@@ -48,6 +50,7 @@ use self::sink::Sink;
 use self::state::Settings;
 pub use self::state::remove_source;
 use crate::retry::client_code;
+use crate::runtime::sleep;
 
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -84,7 +87,7 @@ async fn run<D: Database>(
             }
             tracing::warn!("{error:#}; reconnecting in {delay:?}");
             metrics.update(|progress| progress.reconnects += 1);
-            tokio::time::sleep(delay).await;
+            sleep(delay).await;
             delay = RECONNECT_DELAY_MAX.min(delay * 2);
         } else {
             // Explains a commit that failed because its stream is gone.

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use common::Code;
-use tokio::time::timeout;
 
 use super::database::{Database, Feed, Table};
 use super::errors::refuse;
@@ -19,6 +18,7 @@ use super::session::{OLD_ROWS_UNKNOWN, Session};
 use super::state::TableState;
 use crate::change::TableName;
 use crate::keyed::KeyedChange;
+use crate::runtime::timeout;
 
 /// PostgreSQL drops a feed that sends nothing for a minute.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);

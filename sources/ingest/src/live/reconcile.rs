@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 
 use anyhow::{Context, Result};
@@ -23,6 +23,7 @@ use serde_json::value::RawValue;
 use super::options::Format;
 use crate::change::Columns;
 use crate::keyed::{Image, KeyedChange};
+use crate::runtime::{RandomState, spawn_blocking};
 
 const PARTITIONS: u64 = 256;
 /// The expected file bytes in one slice. Short rows take about ten times as much in memory.
@@ -111,8 +112,7 @@ impl Reconciler {
                     let compare = move || {
                         load(file, selects).map(|rows| rows.into_values().flat_map(pass).collect())
                     };
-                    let changes: Vec<_> =
-                        tokio::task::spawn_blocking(compare).await?.context(FILE_ERROR)?;
+                    let changes: Vec<_> = spawn_blocking(compare).await?.context(FILE_ERROR)?;
                     for change in changes {
                         emit(change).await?;
                     }

@@ -9,13 +9,14 @@
 //! ```
 
 use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::io;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 
 use crate::keyed::{Image, KeyedChange};
+use crate::runtime::RandomState;
 
 const LINK_BYTES: u64 = 8;
 const HEADER_BYTES: u64 = 24;

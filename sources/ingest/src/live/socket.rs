@@ -17,6 +17,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::coalesce::Coalescing;
 use super::database::{interrupted, is_interruption, unexpected};
+use crate::runtime::timeout;
 
 /// The limit of both databases for one message.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -118,7 +119,7 @@ pub(super) async fn first_login<'a, H: Copy, T>(
 pub(super) async fn reporting<T>(what: &str, request: impl Future<Output = T>) -> T {
     let (mut request, mut interval) = (std::pin::pin!(request), FIRST_REPORT);
     loop {
-        match tokio::time::timeout(interval, request.as_mut()).await {
+        match timeout(interval, request.as_mut()).await {
             Ok(outcome) => return outcome,
             Err(_) => tracing::warn!("no changes are captured while waiting for {what}"),
         }
@@ -130,7 +131,7 @@ pub(super) async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let outcome = tokio::time::timeout(limit, request).await;
+    let outcome = timeout(limit, request).await;
     outcome.map_err(|_| interrupted(format!("no response within {limit:?}")))?
 }
 

@@ -15,9 +15,9 @@ use super::pgoutput::{Decoder, EPOCH_US};
 use super::server::{FAILOVER_VERSION, parse_point};
 use crate::checkpoint::{Checkpoint, Point};
 use crate::live::database::{Event, Feed, diverged, history_lost, interrupted, unexpected};
-use crate::live::metrics::now_us;
 use crate::live::socket::{Reader, within};
 use crate::lsn::Lsn;
+use crate::runtime::now_us;
 
 /// The wait for a walsender to release the slot.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

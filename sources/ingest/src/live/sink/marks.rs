@@ -15,6 +15,7 @@ use crate::live::properties::{self, schema_of};
 use crate::live::state::TableState;
 use crate::position::position_stream;
 use crate::retry::{ATTEMPTS_MAX, RETRY_DELAY, transient};
+use crate::runtime::{has_bug, sleep};
 
 /// Names of streams.
 #[derive(Default)]
@@ -33,7 +34,10 @@ impl Sink<'_> {
         let stored = BTreeSet::from_iter(
             properties::unfinished(self.client, &self.options.source.name).await?,
         );
-        let in_snapshot = &stored | &self.awaiting_snapshots();
+        let mut in_snapshot = self.awaiting_snapshots();
+        if !has_bug("marks_forgotten") {
+            in_snapshot.extend(stored.iter().cloned());
+        }
         self.marks = Marks { in_snapshot, in_transaction: BTreeSet::new(), stored };
         Ok(())
     }
@@ -53,7 +57,7 @@ impl Sink<'_> {
 
     /// `is_part` if the batch leaves a source transaction incomplete.
     pub(super) async fn mark_before(&mut self, batch: &Batch, is_part: bool) -> Result<()> {
-        if is_part {
+        if is_part && !has_bug("part_unmarked") {
             let written =
                 self.outputs.iter().filter(|(_, of)| batch.sections.contains_key(&of.stream));
             let names = Vec::from_iter(written.map(|(table, _)| self.name_of(table)));
@@ -148,7 +152,7 @@ impl Sink<'_> {
                 }
                 outcome => return outcome,
             }
-            tokio::time::sleep(RETRY_DELAY * failures).await;
+            sleep(RETRY_DELAY * failures).await;
         }
     }
 }

@@ -13,7 +13,6 @@ use client::async_client::Client;
 use common::schema::source_key;
 use common::{Code, Knobs, StreamId};
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
 
 use self::batcher::{Batcher, Counts};
 use self::marks::Marks;
@@ -21,7 +20,6 @@ use self::tables::Output;
 use super::Metrics;
 use super::database::{BinlogPosition, Synced};
 use super::debezium::Logged;
-use super::metrics::now_us;
 use super::options::{Format, Options};
 use super::reconcile::FILE_ERROR;
 use super::row_index::RowIndex;
@@ -33,6 +31,7 @@ use crate::keyed::KeyedChange;
 use crate::pipeline::Pipeline;
 use crate::position::{LIVE_FORMAT, Position};
 use crate::retry::retry;
+use crate::runtime::{Instant, has_bug, now_us, timeout_at};
 use crate::streams::ensure_internal;
 
 /// A source whose transactions are this old is draining a backlog, where throughput matters most.
@@ -185,7 +184,7 @@ impl<'a> Sink<'a> {
 
     /// Adds a change of the open transaction, or else of a snapshot.
     pub(super) async fn write(&mut self, table: &TableName, mut change: KeyedChange) -> Result<()> {
-        if self.batcher.skip_repeat(table) {
+        if self.batcher.skip_repeat(table) && !has_bug("part_repeated") {
             return Ok(());
         }
         if !self.outputs.contains_key(table) {

@@ -8,7 +8,6 @@ use common::internal::{NewStream, PropertyChange, Selector};
 use common::record::records;
 use common::schema::Schema;
 use common::{Code, StreamId};
-use tokio::task::spawn_blocking;
 
 use super::Sink;
 use crate::change::TableName;
@@ -23,6 +22,7 @@ use crate::live::reconcile::{FILE_ERROR, Reconciler};
 use crate::live::row_index::RowIndex;
 use crate::position::position_stream;
 use crate::retry::{client_code, retry};
+use crate::runtime::spawn_blocking;
 use crate::streams::{fold_all, stream_name, target_kind};
 
 /// Each index keeps a file open.

@@ -6,56 +6,49 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use client::async_client::Client;
+use anyhow::{Context as _, Result};
 use common::ages::VersionAges;
-use common::internal::{Setting, Settings};
 use common::message::{ClusterView, Place, StreamState};
 use common::{Epoch, Knobs, NodeId, StreamId, Version};
-use tokio::sync::watch;
+
+use crate::context::Context;
 
 /// Settings, and state between passes.
 #[derive(Clone, Debug)]
-pub(super) struct AuditRetention {
+pub(crate) struct AuditRetention {
     node: NodeId,
     is_on: bool,
     bytes_max: u64,
-    settings: watch::Receiver<Settings>,
     differs: bool,
     /// The epoch and read version of the last pass.
     last_seen: (Epoch, Version),
 }
 
 impl AuditRetention {
-    pub(super) const fn new(
-        node: NodeId,
-        knobs: &Knobs,
-        settings: watch::Receiver<Settings>,
-    ) -> Self {
+    pub(crate) const fn new(node: NodeId, knobs: &Knobs) -> Self {
         Self {
             node,
             is_on: knobs.audit != 0,
             bytes_max: knobs.audit_bytes_max,
-            settings,
             differs: false,
             last_seen: (Epoch::ZERO, Version::ZERO),
         }
     }
 
     /// Whether the last pass found that the proxies do not audit as this node would.
-    pub(super) const fn differs(&self) -> bool {
+    pub(crate) const fn differs(&self) -> bool {
         self.differs
     }
 
     /// `committed` is a read version that was obtained after `view`. `floor` is the highest of any stream.
-    pub(super) async fn pass(
+    pub(crate) async fn pass(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         (view, committed): (&ClusterView, Version),
         floor: Version,
         ages: &VersionAges,
     ) -> Result<()> {
-        let states = client.describe_at([StreamId::AUDIT], committed).await?;
+        let states = cx.session.describe_at(vec![StreamId::AUDIT], committed).await?;
         let state = *states.first().context("the audit stream was not described")?;
         let is_epoch_audited = state.last_version > view.recovery_version;
         // An epoch's first version has no record, so it takes a second one to tell that audit is off.
@@ -67,24 +60,24 @@ impl AuditRetention {
             return Ok(());
         }
         let mut through = Version::ZERO;
-        let age_ms = self.settings.borrow().value(Setting::AuditAgeMs);
-        if let Some(age_ms) = age_ms.filter(|ms| *ms < u64::MAX) {
+        if let Some(age_ms) = cx.host.audit_age_ms().filter(|ms| *ms < u64::MAX) {
             through = ages.older_than(Duration::from_millis(age_ms));
         }
         if self.bytes_max > 0 && state.bytes > self.bytes_max {
             let place = Place::Bytes(self.bytes_max);
-            through = through.max(client.locate(StreamId::AUDIT, place).await?.0);
+            through = through.max(cx.session.locate(StreamId::AUDIT, place).await?.0);
         }
         // Audit records share segments with all streams, and would keep other trims from freeing space.
-        if floor > through.max(state.trimmed_through) && is_disk_full(client, state).await? {
+        if floor > through.max(state.trimmed_through) && is_disk_full(cx, state).await? {
             tracing::warn!(
+                target: "millrace_host::host::audit",
                 code = "audit_trimmed_early",
                 "a disk is full: trimming the audit stream through {floor}, like other streams"
             );
             through = floor;
         }
         if through > state.trimmed_through && state.bytes > 0 {
-            client.handle().trim_audit(through).await.context("trimming the audit stream")?;
+            cx.session.trim_audit(through).await.context("trimming the audit stream")?;
         }
         Ok(())
     }
@@ -98,6 +91,7 @@ impl AuditRetention {
                 ("off", "a proxy has it on")
             };
             tracing::warn!(
+                target: "millrace_host::host::audit",
                 code = "audit_differs",
                 "--audit is {here} on this node, but {proxies}; it must be the same on all nodes"
             );
@@ -107,11 +101,11 @@ impl AuditRetention {
 }
 
 /// By the latest record: proxies know the state of every log server.
-async fn is_disk_full(client: &Client, state: StreamState) -> Result<bool> {
+async fn is_disk_full(cx: Context<'_>, state: StreamState) -> Result<bool> {
     if state.last_version <= state.trimmed_through {
         return Ok(false);
     }
-    let runs = client.handle().runs_at(StreamId::AUDIT, state.last_version).await?;
+    let runs = cx.session.runs_at(StreamId::AUDIT, state.last_version).await?;
     let Some(record) = runs.iter().flat_map(|run| run.records()).next() else { return Ok(false) };
     Ok(audit::Batch::decode(state.last_version.0, record?.1.value)?.is_disk_full)
 }

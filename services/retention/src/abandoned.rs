@@ -5,18 +5,18 @@
 //! postpones nothing, and a jump of the wall clock drops no consumer of recent records.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use client::Transaction;
-use client::async_client::Client;
 use common::ages::VersionAges;
 use common::internal::LedgerReplica;
 use common::retention::{BULK_CHANGES_MAX, Change};
-use common::{Knobs, StreamId, Version, WallTime};
+use common::{Knobs, LogBug, StreamId, Time, Version, WallTime};
 use status::AbandonedConsumer;
 
-use super::due::first_version;
+use crate::context::Context;
+use crate::due::first_version;
 
 /// Searches in each period of `abandoned_after_ms`. Each describes the streams of all idle cursors.
 const SEARCHES_PER_PERIOD: u32 = 100;
@@ -25,12 +25,10 @@ const READS_MAX: usize = 8;
 /// The record may be in an archive that is down.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct Abandoned {
+pub(crate) struct Abandoned {
     after: Duration,
     expiry: Option<Duration>,
-    /// Streams in one `Describe` request.
-    described_max: usize,
-    searched_at: Option<Instant>,
+    searched_at: Option<Time>,
     found: BTreeMap<String, Held>,
 }
 
@@ -48,12 +46,11 @@ struct Idle {
 }
 
 impl Abandoned {
-    pub(super) fn new(knobs: &Knobs, described_max: usize) -> Self {
+    pub(crate) fn new(knobs: &Knobs) -> Self {
         let expiry = Duration::from_millis(knobs.abandoned_expiry_ms);
         Self {
             after: Duration::from_millis(knobs.abandoned_after_ms),
             expiry: Some(expiry).filter(|expiry| !expiry.is_zero()),
-            described_max,
             searched_at: None,
             found: BTreeMap::new(),
         }
@@ -61,29 +58,32 @@ impl Abandoned {
 
     /// Returns the abandoned consumers, and the number of cursors that it has dropped. `unseen` has the
     /// streams that wait for subscriptions by prefix.
-    pub(super) async fn pass(
+    pub(crate) async fn pass(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         unseen: &BTreeMap<StreamId, Vec<String>>,
         ages: &VersionAges,
     ) -> Result<(Vec<AbandonedConsumer>, u64)> {
-        let is_due =
-            self.searched_at.is_none_or(|at| at.elapsed() > self.after / SEARCHES_PER_PERIOD);
+        let is_due = self
+            .searched_at
+            .is_none_or(|at| cx.host.now().since(at) > self.after / SEARCHES_PER_PERIOD);
         if self.after.is_zero() || (!is_due && self.found.is_empty()) {
             return Ok((Vec::new(), 0));
         }
-        let (now, after) = (super::wall(), self.after);
-        let (_, idle) = client.handle().ledger(move |ledger| idle(ledger, now, after)).await?;
+        let (now, after) = (cx.host.wall(), self.after);
+        let (_, idle) = cx.session.ledger(move |ledger| idle(ledger, now, after)).await?;
         self.found.retain(|name, _| idle.contains_key(name));
         if is_due {
-            self.searched_at = Some(Instant::now());
-            self.search(client, &idle, unseen, ages.older_than(after)).await?;
+            self.searched_at = Some(cx.host.now());
+            self.search(cx, &idle, unseen, ages.older_than(after)).await?;
         }
         let (mut report, mut dropped_count) = (Vec::new(), 0);
         for (name, held) in &self.found {
             let idle_for = idle_for(idle[name].renewed, now);
-            if self.expiry.is_some_and(|of| idle_for > of && held.version <= ages.older_than(of)) {
-                dropped_count += drop_cursors(client, name, idle[name].renewed).await?;
+            let expiry =
+                if cx.has_bug(LogBug::AbandonedDroppedEarly) { Some(after) } else { self.expiry };
+            if expiry.is_some_and(|of| idle_for > of && held.version <= ages.older_than(of)) {
+                dropped_count += drop_cursors(cx, name, idle[name].renewed).await?;
             } else {
                 let (consumer, idle_ms) = (name.clone(), idle_for.as_millis() as u64);
                 report.push(AbandonedConsumer { consumer, stream: held.stream.0, idle_ms });
@@ -94,7 +94,7 @@ impl Abandoned {
 
     async fn search(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         idle: &BTreeMap<String, Idle>,
         unseen: &BTreeMap<StreamId, Vec<String>>,
         old: Version,
@@ -106,16 +106,16 @@ impl Abandoned {
             positions.extend(own.map(|(stream, _)| (*stream, Version::ZERO)));
             positions.retain(|_, position| *position < old);
             let mut unread = Vec::new();
-            for some in Vec::from_iter(positions.keys().copied()).chunks(self.described_max) {
-                for state in client.describe_streams(some.iter().copied()).await? {
+            for some in Vec::from_iter(positions.keys().copied()).chunks(cx.settings.described_max)
+            {
+                for state in cx.describe_streams(some.to_vec()).await? {
                     let after = state.trimmed_through.max(positions[&state.stream]);
                     unread.extend((state.last_version > after).then_some((after, state.stream)));
                 }
             }
             unread.sort_unstable();
             for &(after, stream) in unread.iter().take(READS_MAX) {
-                let first =
-                    tokio::time::timeout(READ_TIMEOUT, first_version(client, stream, after));
+                let first = cx.timeout(READ_TIMEOUT, first_version(cx, stream, after));
                 if let Some(version) = first.await.ok().flatten().filter(|version| *version <= old)
                 {
                     self.found.insert(name.clone(), Held { stream, version });
@@ -149,7 +149,7 @@ const fn idle_for(renewed: WallTime, now: WallTime) -> Duration {
 }
 
 /// Each commit requires that the consumer is still idle, and conflicts with its return.
-async fn drop_cursors(client: &Client, name: &str, renewed: WallTime) -> Result<u64> {
+async fn drop_cursors(cx: Context<'_>, name: &str, renewed: WallTime) -> Result<u64> {
     let mut dropped_count = 0;
     loop {
         let consumer = name.to_owned();
@@ -162,7 +162,7 @@ async fn drop_cursors(client: &Client, name: &str, renewed: WallTime) -> Result<
             all.truncate(if all.iter().all(|(id, _)| is_idle(*id)) { BULK_CHANGES_MAX } else { 0 });
             all
         };
-        let (read_version, cursors) = client.handle().ledger(find).await?;
+        let (read_version, cursors) = cx.session.ledger(find).await?;
         if cursors.is_empty() {
             return Ok(dropped_count);
         }
@@ -172,8 +172,9 @@ async fn drop_cursors(client: &Client, name: &str, renewed: WallTime) -> Result<
             transaction
                 .record(StreamId::RETENTION, &Change::drop_cursor(*stream, name).to_record());
         }
-        client.commit(transaction).await?;
+        cx.session.commit(transaction).await?;
         tracing::warn!(
+            target: "millrace_host::host::abandoned",
             consumer = name,
             "{} cursors dropped: the consumer is abandoned",
             cursors.len()

@@ -5,27 +5,25 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::PullFrom;
-use client::async_client::Client;
 use common::ages::VersionAges;
 use common::internal::LedgerReplica;
 use common::message::StreamState;
 use common::retention::{Expiry, Policy, Retention};
 use common::{Offset, StreamId, Version};
 use futures_util::future::join_all;
-use tokio::time::Instant;
 
-use super::wakeups::{Wakeup, Wakeups};
+use crate::context::Context;
+use crate::wakeups::{Wakeup, Wakeups};
 
 /// For reading the oldest records of some streams, which may be in an archive that is down.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const READS_MAX: usize = 32;
 
 /// What earlier passes have learned.
-pub(super) struct DueStreams {
-    /// Streams in one `Describe` request.
-    described_max: usize,
+#[derive(Default)]
+pub(crate) struct DueStreams {
     /// The floors that all replicas are known to have trimmed through.
-    pub(super) carried_out: BTreeMap<StreamId, Version>,
+    pub(crate) carried_out: BTreeMap<StreamId, Version>,
     /// The oldest record of each stream with an age limit, as of its last description.
     oldest: BTreeMap<StreamId, Oldest>,
     wakeups: Wakeups,
@@ -33,12 +31,12 @@ pub(super) struct DueStreams {
 
 /// The streams that are due in one pass.
 #[derive(Default)]
-pub(super) struct Selected {
-    pub(super) streams: Vec<StreamId>,
+pub(crate) struct Selected {
+    pub(crate) streams: Vec<StreamId>,
     /// Those of them that only their cursors release.
-    pub(super) by_cursors: Vec<StreamId>,
+    pub(crate) by_cursors: Vec<StreamId>,
     /// How many streams it has looked at.
-    pub(super) examined_count: usize,
+    pub(crate) examined_count: usize,
     /// A description has failed. One log server that is down must not stop the retention on the others.
     is_blind: bool,
 }
@@ -62,34 +60,24 @@ enum Due {
 }
 
 impl DueStreams {
-    pub(super) fn new(described_max: usize) -> Self {
-        let (carried_out, oldest, wakeups) = Default::default();
-        Self { described_max, carried_out, oldest, wakeups }
-    }
-
-    /// For a node that does not enforce: it would miss what happens meanwhile.
-    pub(super) fn reset(&mut self) {
-        *self = Self::new(self.described_max);
-    }
-
     /// `committed` is a read version of this pass.
-    pub(super) async fn select(
+    pub(crate) async fn select(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         committed: Version,
         ages: &VersionAges,
     ) -> Result<Selected> {
-        let awake = self.wakeups.awake(client, committed, ages).await?;
+        let awake = self.wakeups.awake(cx, committed, ages).await?;
         let mut selected = Selected { examined_count: awake.len(), ..Selected::default() };
         let mut read_time = READ_TIMEOUT;
-        for some in awake.chunks(self.described_max).map(<[StreamId]>::to_vec) {
+        for some in awake.chunks(cx.settings.described_max).map(<[StreamId]>::to_vec) {
             // With inherited positions, each checkpoint would raise the floors of idle streams.
             let stored = move |ledger: &LedgerReplica| {
                 BTreeMap::from_iter(some.into_iter().map(|id| (id, ledger.stored(id))))
             };
-            let (_, mut ledger) = client.handle().ledger(stored).await?;
+            let (_, mut ledger) = cx.session.ledger(stored).await?;
             let times = (committed, ages, &mut read_time);
-            let due = self.select_among(client, &ledger, times, &mut selected.is_blind).await;
+            let due = self.select_among(cx, &ledger, times, &mut selected.is_blind).await;
             for (stream, retention) in due.into_iter().filter_map(|id| ledger.remove_entry(&id)) {
                 selected.streams.push(stream);
                 let by_cursors = retention.policy.is_none() && !retention.cursors.is_empty();
@@ -104,7 +92,7 @@ impl DueStreams {
 
     async fn select_among(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         ledger: &BTreeMap<StreamId, Retention>,
         (committed, ages, read_time): (Version, &VersionAges, &mut Duration),
         is_blind: &mut bool,
@@ -121,7 +109,7 @@ impl DueStreams {
         let streams = Vec::from_iter(undecided.iter().map(|of| of.0));
         let states = match *is_blind || streams.is_empty() {
             true => None,
-            false => client.describe_at(streams.clone(), committed).await.ok(),
+            false => cx.session.describe_at(streams.clone(), committed).await.ok(),
         };
         let Some(states) = states else {
             *is_blind |= !streams.is_empty();
@@ -149,17 +137,17 @@ impl DueStreams {
                 due.push(stream);
             }
         }
-        let began = Instant::now();
-        let _timed_out = tokio::time::timeout(*read_time, self.read_oldest(client, &unread)).await;
-        *read_time = read_time.saturating_sub(began.elapsed());
+        let began = cx.host.now();
+        let _timed_out = cx.timeout(*read_time, self.read_oldest(cx, &unread)).await;
+        *read_time = read_time.saturating_sub(cx.host.now().since(began));
         unread.retain(|(state, expired)| self.oldest[&state.stream].version <= *expired);
         due.extend(unread.iter().map(|(state, _)| state.stream));
         due
     }
 
-    async fn read_oldest(&mut self, client: &Client, states: &[(StreamState, Version)]) {
+    async fn read_oldest(&mut self, cx: Context<'_>, states: &[(StreamState, Version)]) {
         let read = async |(state, _): &(StreamState, Version)| {
-            let version = first_version(client, state.stream, state.trimmed_through).await?;
+            let version = first_version(cx, state.stream, state.trimmed_through).await?;
             Some((state.stream, Oldest { offset: state.first_offset, version }))
         };
         for some in states.chunks(READS_MAX) {
@@ -199,13 +187,13 @@ fn wakeup(retention: &Retention, oldest: Option<Option<Version>>) -> Wakeup {
 }
 
 /// The version of the stream's next record, which must exist.
-pub(super) async fn first_version(
-    client: &Client,
+pub(crate) async fn first_version(
+    cx: Context<'_>,
     stream: StreamId,
     after: Version,
 ) -> Option<Version> {
     let from = PullFrom::after(vec![stream], after).bytes_max(1);
-    let pulled = client.handle().reader(from).await.ok()?.next(Version::ZERO).await.ok()?;
+    let pulled = cx.session.reader(from).await.ok()?.next(Version::ZERO).await.ok()?;
     Some(pulled.batches.first()?.version)
 }
 

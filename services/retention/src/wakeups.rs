@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use client::PullFrom;
 use client::handle::Reader;
 use client::internal::take_ledger_changes;
-use client::{Client, PullFrom};
 use common::ages::VersionAges;
-use common::{StreamId, Version};
+use common::{LogBug, StreamId, Version};
 
-/// Below so many streams that wait for records, each pass describes them all.
-const WATCHED_MIN: usize = 256;
+use crate::context::Context;
+
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct Wakeups {
+pub(crate) struct Wakeups {
     /// Whether it has seen every stream of the ledger.
     is_complete: bool,
     /// The streams for the next pass. Each stays until [`Wakeups::sleep`].
@@ -31,34 +31,35 @@ pub(super) struct Wakeups {
 
 /// What wakes a stream, beside a change of its entries.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) struct Wakeup {
+pub(crate) struct Wakeup {
     /// This version has reached this age, in ms.
-    pub(super) expiry: Option<(Version, u64)>,
-    pub(super) on_record: bool,
+    pub(crate) expiry: Option<(Version, u64)>,
+    pub(crate) on_record: bool,
 }
 
 impl Wakeups {
     /// The streams that may be due, given the ledger and the records through `committed`.
-    pub(super) async fn awake(
+    pub(crate) async fn awake(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         committed: Version,
         ages: &VersionAges,
     ) -> Result<Vec<StreamId>> {
-        let changed = take_ledger_changes(client.handle()).await?;
+        let changed = take_ledger_changes(cx.session).await?;
         if let Some(changed) = changed.filter(|_| self.is_complete) {
             self.awake.extend(changed);
         } else {
             self.is_complete = false;
             self.awake.extend(self.expiries.keys().chain(&self.for_records));
-            self.awake.extend(client.handle().ledger(|ledger| ledger.streams()).await?.1);
+            self.awake.extend(cx.session.ledger(|ledger| ledger.streams()).await?.1);
             self.is_complete = true;
         }
         for (age_ms, streams) in &self.by_expiry {
             let expired = ..=(ages.older_than(Duration::from_millis(*age_ms)), StreamId(u64::MAX));
             self.awake.extend(streams.range(expired).map(|(_, stream)| stream));
         }
-        match tokio::time::timeout(WATCH_TIMEOUT, self.written(client, committed)).await {
+        match cx.timeout(WATCH_TIMEOUT, self.written(cx, committed)).await {
+            Ok(Some(_)) if cx.has_bug(LogBug::WritesUnnoticed) => {}
             Ok(Some(written)) => {
                 self.awake.extend(written.into_iter().filter(|id| self.for_records.contains(id)));
             }
@@ -68,14 +69,14 @@ impl Wakeups {
     }
 
     /// The streams that may have got records since the last call, through `committed`; `None` if any may.
-    async fn written(&mut self, client: &Client, committed: Version) -> Option<Vec<StreamId>> {
+    async fn written(&mut self, cx: Context<'_>, committed: Version) -> Option<Vec<StreamId>> {
         let watch = self.watch.take().filter(|(_, after)| *after <= committed);
-        if self.for_records.len() < WATCHED_MIN {
+        if self.for_records.len() < cx.settings.watched_min {
             return None;
         }
         let Some((mut reader, after)) = watch else {
             let from = PullFrom::after(vec![StreamId::CATALOG], committed).changes(String::new());
-            self.watch = Some((client.handle().reader(from).await.ok()?, committed));
+            self.watch = Some((cx.session.reader(from).await.ok()?, committed));
             return None;
         };
         while after < committed && reader.next(committed).await.ok()?.through < committed {}
@@ -85,7 +86,7 @@ impl Wakeups {
     }
 
     /// The stream is not due, as of a version at or after the last `committed`.
-    pub(super) fn sleep(&mut self, stream: StreamId, wakeup: Wakeup) {
+    pub(crate) fn sleep(&mut self, stream: StreamId, wakeup: Wakeup) {
         self.awake.remove(&stream);
         if let Some((version, age_ms)) = self.expiries.remove(&stream)
             && let Some(streams) = self.by_expiry.get_mut(&age_ms)

@@ -5,22 +5,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use client::Client;
 use client::internal::last_cursors_catalog;
 use common::catalog::{Catalog, DELETIONS_MAX, LastCursor};
 use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 use common::{StreamId, Version};
 
+use crate::context::Context;
+
 /// One lookup returns them all, with their summaries.
 const RECORDED_MAX: usize = LOOKUP_STREAMS_MAX / 2;
 
 /// Records each cursor on `deleted` that has unread records. For a consumer without a main cursor, it also
-/// records one for a position at which that has no live cursor. `described_max` streams fit a request.
-pub(super) async fn record(
-    client: &Client,
-    deleted: &BTreeSet<StreamId>,
-    described_max: usize,
-) -> Result<()> {
+/// records one for a position at which that has no live cursor.
+pub(crate) async fn record(cx: Context<'_>, deleted: &BTreeSet<StreamId>) -> Result<()> {
     let deleted = deleted.clone();
     let select = move |ledger: &LedgerReplica| {
         let cursors =
@@ -31,8 +28,8 @@ pub(super) async fn record(
         });
         (ledger.positions(names, &deleted), BTreeMap::from_iter(subscriptions))
     };
-    let (_, (ledger, subscriptions)) = client.handle().ledger(select).await?;
-    let catalog = last_cursors_catalog(client.handle(), &ledger).await?;
+    let (_, (ledger, subscriptions)) = cx.session.ledger(select).await?;
+    let catalog = last_cursors_catalog(cx.session, &ledger).await?;
     let live = ledger.iter().filter(|(stream, _)| !catalog.is_deleted(*stream));
     let live = live.flat_map(|(_, retention)| &retention.cursors);
     let mut positions =
@@ -40,9 +37,9 @@ pub(super) async fn record(
     let remaining = catalog.remaining_cursors(&ledger);
     let mut recorded = BTreeSet::from_iter(remaining.iter().map(|(name, _)| *name));
     recorded.retain(|name| catalog.recorded_cursors(name).next().is_some());
-    for cursors in remaining.chunks(described_max) {
+    for cursors in remaining.chunks(cx.settings.described_max) {
         let streams = BTreeSet::from_iter(cursors.iter().map(|(_, cursor)| cursor.stream));
-        let states = client.describe_streams(Vec::from_iter(streams)).await?;
+        let states = cx.describe_streams(Vec::from_iter(streams)).await?;
         let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
         let needed = cursors.iter().filter(|(name, cursor)| {
             let is_new = match subscriptions.get(&(cursor.stream, (*name).into())) {
@@ -54,21 +51,20 @@ pub(super) async fn record(
             };
             is_new || cursor.checkpoint < ends[&cursor.stream]
         });
-        let create =
-            needed.map(|(name, cursor)| client.handle().ensure_internal(cursor.name(name)));
+        let create = needed.map(|(name, cursor)| cx.session.ensure_internal(cursor.name(name)));
         futures_util::future::try_join_all(create).await?;
     }
-    expire(client).await
+    expire(cx).await
 }
 
 /// Replaces a consumer's records beyond the limit by one summary, so that no loss goes unnoticed.
-async fn expire(client: &Client) -> Result<()> {
-    let catalog = client.handle().look_up(vec![Selector::recorded_cursors()]).await?;
+async fn expire(cx: Context<'_>) -> Result<()> {
+    let catalog = cx.session.look_up(vec![Selector::recorded_cursors()]).await?;
     for (summary, mut replaced) in excess(&catalog, RECORDED_MAX) {
-        let kept = client.handle().ensure_internal(summary).await?;
+        let kept = cx.session.ensure_internal(summary).await?;
         replaced.retain(|stream| *stream != kept);
         for some in replaced.chunks(DELETIONS_MAX / 64) {
-            client.handle().delete_internal(some.to_vec()).await?;
+            cx.session.delete_internal(some.to_vec()).await?;
         }
     }
     Ok(())

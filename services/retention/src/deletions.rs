@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::PullFrom;
-use client::async_client::Client;
 use common::catalog::Entry;
 use common::internal::Selector;
 use common::{StreamId, Version};
+
+use crate::context::Context;
 
 /// Of the catalog in one pass: for new deletions, and for the sweep.
 const NEW_BYTES_MAX: u64 = 16 << 20;
@@ -21,7 +22,7 @@ const SWEPT_BYTES_MAX: u64 = 128 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     /// New deletions were read through here.
     through: Version,
     swept_through: Version,
@@ -31,22 +32,21 @@ pub(super) struct Deletions {
 
 impl Deletions {
     /// Adds them to `found`, which has each of them before it is skipped for good.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &mut self,
-        client: &Client,
+        cx: Context<'_>,
         found: &mut BTreeSet<StreamId>,
     ) -> Result<()> {
-        let latest = client.handle().read_version().await?;
+        let latest = cx.session.read_version().await?;
         // The log may have been rolled back.
         if self.through > latest {
             *self = Self::default();
         }
         let after = self.through;
-        let (through, new) = read(client, (after, latest), NEW_BYTES_MAX).await?;
+        let (through, new) = read(cx, (after, latest), NEW_BYTES_MAX).await?;
         found.extend(new);
         self.through = through;
-        let (swept_through, swept) =
-            read(client, (self.swept_through, after), SWEPT_BYTES_MAX).await?;
+        let (swept_through, swept) = read(cx, (self.swept_through, after), SWEPT_BYTES_MAX).await?;
         if swept.is_empty() && self.swept_through == self.first_after {
             self.first_after = swept_through;
         }
@@ -59,16 +59,16 @@ impl Deletions {
 /// The deletions after a version, and the version through which they are complete: at least `end`, unless
 /// that takes more than `bytes_max`.
 async fn read(
-    client: &Client,
+    cx: Context<'_>,
     (mut after, end): (Version, Version),
     bytes_max: u64,
 ) -> Result<(Version, Vec<StreamId>)> {
-    let (session, mut bytes) = (client.handle(), 0);
+    let (session, mut bytes) = (cx.session, 0);
     let (mut deleted, mut reused) = (Vec::new(), Vec::new());
     let from = PullFrom::after(vec![StreamId::CATALOG], after).bytes_max(bytes_max.min(1 << 20));
     let mut reader = session.reader(from).await?;
     while after < end && bytes < bytes_max / 2 {
-        let pulled = tokio::time::timeout(READ_TIMEOUT, reader.next(end)).await??;
+        let pulled = cx.timeout(READ_TIMEOUT, reader.next(end)).await??;
         for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
             bytes += run.encoded.len() as u64;
             for record in run.records() {

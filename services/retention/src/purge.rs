@@ -3,48 +3,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result};
+use anyhow::{Context as _, Result};
 use client::Transaction;
-use client::async_client::Client;
 use common::catalog::DELETIONS_MAX;
 use common::internal::{LedgerReplica, Selector, last_floor};
 use common::message::StreamState;
 use common::record::Record;
-use common::retention::{Change, Policy, Retention};
-use common::{StreamId, Version};
-use tokio::task::JoinSet;
+use common::retention::{Change, Retention};
+use common::{LogBug, StreamId, Version};
+use futures_util::future::join_all;
 
-use super::deletions::Deletions;
-use super::enforcer::IN_FLIGHT;
-use super::last_cursors;
+use crate::context::{Context, IN_FLIGHT};
+use crate::deletions::Deletions;
+use crate::last_cursors;
 
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
 const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 
 /// State between passes.
-pub(super) struct Purge {
-    /// Streams per `Describe` request.
-    described_max: usize,
+#[derive(Default)]
+pub(crate) struct Purge {
     deletions: Deletions,
     /// The deleted streams that are not known to be purged.
     due: BTreeSet<StreamId>,
     /// The highest floor of a deleted stream. The ledger does not keep those.
-    pub(super) highest_floor: Version,
+    pub(crate) highest_floor: Version,
 }
 
 impl Purge {
-    pub(super) fn new(described_max: usize) -> Self {
-        Self {
-            described_max,
-            deletions: Deletions::default(),
-            due: BTreeSet::new(),
-            highest_floor: Version::ZERO,
-        }
-    }
-
     /// Purges every deleted stream that is due, even if some fail.
-    pub(super) async fn pass(&mut self, client: &Client) -> Result<()> {
-        let mut result = self.deletions.find(client, &mut self.due).await;
+    pub(crate) async fn pass(&mut self, cx: Context<'_>) -> Result<()> {
+        let mut result = self.deletions.find(cx, &mut self.due).await;
         if self.due.is_empty() {
             return result;
         }
@@ -53,18 +42,19 @@ impl Purge {
             let known = streams.into_iter().filter(|id| ledger.contains(*id));
             BTreeMap::from_iter(known.map(|id| (id, ledger.stored(id))))
         };
-        let (_, ledger) = client.handle().ledger(select).await?;
+        let (_, ledger) = cx.session.ledger(select).await?;
         let has_cursors =
             |stream: &StreamId| ledger.get(stream).is_some_and(|of| !of.cursors.is_empty());
         if due.iter().any(has_cursors)
-            && let Err(error) = last_cursors::record(client, &self.due, self.described_max).await
+            && !cx.has_bug(LogBug::LossUnrecorded)
+            && let Err(error) = last_cursors::record(cx, &self.due).await
         {
             due.retain(|stream| !has_cursors(stream));
             result = Err(error);
         }
-        result = result.and(delete_orphans(client).await);
-        for streams in due.chunks(self.described_max) {
-            let mut states = client.describe_streams(streams.to_vec()).await?;
+        result = result.and(delete_orphans(cx).await);
+        for streams in due.chunks(cx.settings.described_max) {
+            let mut states = cx.describe_streams(streams.to_vec()).await?;
             let floors = states.iter().map(|of| of.trimmed_through.max(of.last_version));
             self.highest_floor = floors.fold(self.highest_floor, Version::max);
             let is_purged = |of: &mut StreamState| {
@@ -75,13 +65,9 @@ impl Purge {
             }
             for states in states.chunks(IN_FLIGHT) {
                 let start = |state: &StreamState| {
-                    purge(
-                        client.clone(),
-                        *state,
-                        ledger.get(&state.stream).cloned().unwrap_or_default(),
-                    )
+                    purge(cx, *state, ledger.get(&state.stream).cloned().unwrap_or_default())
                 };
-                for purged in states.iter().map(start).collect::<JoinSet<_>>().join_all().await {
+                for purged in join_all(states.iter().map(start)).await {
                     match purged {
                         Ok(stream) => drop(self.due.remove(&stream)),
                         Err(error) => result = Err(error),
@@ -93,45 +79,46 @@ impl Purge {
     }
 }
 
-async fn delete_orphans(client: &Client) -> Result<()> {
+async fn delete_orphans(cx: Context<'_>) -> Result<()> {
     let orphans: Vec<StreamId> =
-        client.handle().look_up(Selector::all_companions().into()).await?.orphans().collect();
+        cx.session.look_up(Selector::all_companions().into()).await?.orphans().collect();
     for orphans in orphans.chunks(ORPHANS_MAX) {
-        client.delete_streams(orphans.to_vec()).await?;
+        cx.delete_streams(orphans.to_vec()).await?;
     }
     Ok(())
 }
 
-async fn purge(client: Client, state: StreamState, retention: Retention) -> Result<StreamId> {
+async fn purge(cx: Context<'_>, state: StreamState, retention: Retention) -> Result<StreamId> {
     let stream = state.stream;
     // A deletion that was read before an accepted loss must not cost a live stream its records.
-    if !client.handle().look_up(vec![Selector::Deleted(stream)]).await?.is_deleted(stream) {
+    if !cx.session.look_up(vec![Selector::Deleted(stream)]).await?.is_deleted(stream) {
         return Ok(stream);
     }
     if !retention.cursors.is_empty() || !retention.policy.is_none() {
         // `drop_cursor` would end a subscription by prefix with its last stream.
         let drops =
             retention.cursors.keys().map(|name| Change::drop_cursor(stream, name).to_record());
-        commit(&client, drops.collect()).await?;
-        client.set_policy(stream, Policy::default()).await?;
+        commit(cx, drops.collect()).await?;
+        cx.remove_policy(stream).await?;
     }
-    let has_records = state.first_offset < state.next_offset;
+    let has_records =
+        state.first_offset < state.next_offset && !cx.has_bug(LogBug::PurgeStopsAtFloor);
     let floor = retention.floor.max(if has_records { state.last_version } else { Version::ZERO });
     if floor > Version::ZERO {
-        client.trim(stream, floor).await?;
-        commit(&client, vec![last_floor(Change::floor(stream, floor).to_record())]).await?;
+        cx.trim(stream, floor).await?;
+        commit(cx, vec![last_floor(Change::floor(stream, floor).to_record())]).await?;
     }
     Ok(stream)
 }
 
-async fn commit(client: &Client, records: Vec<Record>) -> Result<()> {
+async fn commit(cx: Context<'_>, records: Vec<Record>) -> Result<()> {
     if !records.is_empty() {
         let mut transaction = Transaction::new();
-        transaction.read_version(client.handle().read_version().await?);
+        transaction.read_version(cx.session.read_version().await?);
         for record in &records {
             transaction.record(StreamId::RETENTION, record);
         }
-        client.commit(transaction).await?;
+        cx.session.commit(transaction).await?;
     }
     Ok(())
 }

@@ -1,0 +1,272 @@
+//! The passes of one node.
+//!
+//! ```text
+//!  each PASS   follow the ledger --> for each stream that is due: enforce, IN_FLIGHT at a time
+//!              node of the first proxy: does it       others: only look, for the alarm of the overdue
+//!              at the end: purge deleted streams, tidy the ledger, look for abandoned consumers
+//!
+//!  report <--- what was found: streams, cursors, who is overdue, the last error ---> status, metrics
+//! ```
+//!
+//! Two that enforce at once do no harm: floors are raised by transactions (I13).
+//!
+//! While nobody serves, no consumer can renew its lease. So leases run from the last pass that could not even
+//! read the ledger, at the earliest, and from the start of the node.
+//!
+//! Ages and leases are measured on the monotonic clock: see `common::ages`. Every node measures, because any
+//! of them may enforce next. Only the alarm for overdue cursors reads the wall clock.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use client::Enforced;
+use client::handle::SessionHandle;
+use client::internal::{Response, take_ledger_changes, unseen_streams};
+use client::session::Session;
+use common::internal::LedgerReplica;
+use common::retention::{CURSORS_MAX, Expiry};
+use common::{LogBug, NodeId, StreamId, Time, Version, WallTime};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use crate::abandoned::Abandoned;
+use crate::audit::AuditRetention;
+use crate::context::{Context, Host, IN_FLIGHT, Settings};
+use crate::due::DueStreams;
+use crate::groups;
+use crate::purge::Purge;
+
+/// The pause after a failure.
+pub const RETRY: Duration = Duration::from_secs(1);
+/// Overdue cursors, and abandoned consumers, that the report names.
+const NAMED_MAX: usize = 100;
+/// Steps of tidying the ledger in one pass, at most.
+const TIDY_STEPS_MAX: usize = 64;
+const TARGET: &str = "millrace_host::host::enforcer";
+
+/// State between passes.
+struct Enforcer<'a> {
+    node: NodeId,
+    cx: Context<'a>,
+    audit: AuditRetention,
+    purge: Purge,
+    due: DueStreams,
+    abandoned: Abandoned,
+    /// The ledger could be read since.
+    served_since: Time,
+    report: status::Retention,
+}
+
+/// The streams of one pass.
+struct Work {
+    due: Vec<StreamId>,
+    /// See [`groups::passed`].
+    passed: Result<BTreeMap<StreamId, Version>>,
+    /// Those that wait for subscriptions by prefix, with their consumers.
+    unseen: BTreeMap<StreamId, Vec<String>>,
+}
+
+/// The part of the ledger that every node's pass needs.
+struct Summary {
+    held_count: usize,
+    cursor_count: usize,
+    highest_floor: Version,
+    /// The cursors that hold their data although their lease is over.
+    overdue: Vec<status::OverdueCursor>,
+    /// The number of cursors of each name, if an owner may have more than its share.
+    consumers: Vec<(String, usize)>,
+}
+
+/// Runs passes until it is dropped. The future is boxed, so that only this crate compiles it.
+pub fn enforce<'a>(
+    node: NodeId,
+    session: &'a SessionHandle,
+    host: &'a dyn Host,
+    settings: &'a Settings,
+) -> LocalBoxFuture<'a, ()> {
+    let enforcer = Enforcer {
+        node,
+        cx: Context { session, host, settings },
+        audit: AuditRetention::new(node, &settings.knobs),
+        purge: Purge::default(),
+        due: DueStreams::default(),
+        abandoned: Abandoned::new(&settings.knobs),
+        served_since: host.now(),
+        report: status::Retention::default(),
+    };
+    Box::pin(enforcer.run())
+}
+
+impl Enforcer<'_> {
+    async fn run(mut self) {
+        loop {
+            self.report.last_error = self.pass().await.err().map(|error| format!("{error:#}"));
+            let wait = if let Some(error) = &self.report.last_error {
+                tracing::debug!(target: TARGET, "retention is not enforced: {error}");
+                RETRY
+            } else {
+                self.report.passes += 1;
+                self.cx.settings.interval
+            };
+            self.cx.host.publish(&self.report);
+            self.cx.host.sleep(wait).await;
+        }
+    }
+
+    async fn pass(&mut self) -> Result<()> {
+        let cx = self.cx;
+        let look = async {
+            let view = cx.cluster().await?;
+            let now = cx.host.wall();
+            anyhow::Ok((view, cx.session.ledger(move |ledger| Summary::of(ledger, now)).await?))
+        };
+        let (view, (committed, summary)) =
+            look.await.inspect_err(|_| self.served_since = cx.host.now())?;
+        cx.host.observe(committed);
+        self.report.enforces = view.proxies.first().is_some_and(|proxy| proxy.node == self.node);
+        let floor = summary.highest_floor;
+        self.report_ledger(summary);
+        let enforced = if self.report.enforces {
+            let work = self.select(committed).await?;
+            self.trim_and_purge(work).await
+        } else {
+            self.stand_by().await?;
+            Ok(())
+        };
+        cx.host.publish(&self.report);
+        let floor = floor.max(self.purge.highest_floor);
+        let audited = self.audit.pass(cx, (&view, committed), floor, &cx.host.ages()).await;
+        self.report.audit_differs = self.audit.differs();
+        enforced.and(audited)
+    }
+
+    async fn select(&mut self, committed: Version) -> Result<Work> {
+        let cx = self.cx;
+        let selected = self.due.select(cx, committed, &cx.host.ages()).await?;
+        self.report.streams_examined += selected.examined_count as u64;
+        let passed = groups::passed(cx, &selected.by_cursors).await;
+        let mut due = selected.streams;
+        let unseen = unseen_streams(cx.session, &due).await?;
+        due.retain(|id| !unseen.contains_key(id) || cx.has_bug(LogBug::UnseenTrimmed));
+        Ok(Work { due, passed, unseen })
+    }
+
+    /// Goes on after a step that fails, and returns the last error.
+    async fn trim_and_purge(&mut self, Work { due, passed, unseen }: Work) -> Result<()> {
+        let cx = self.cx;
+        // Policies are enforced even if the groups' offsets are unknown.
+        let known = passed.as_ref().ok();
+        let read_through =
+            |stream| known.and_then(|passed| passed.get(&stream)).copied().unwrap_or(Version::ZERO);
+        let mut result = Ok(());
+        for some in due.chunks(IN_FLIGHT) {
+            result = self.trim(some, read_through).await.and(result);
+        }
+        result = passed.and(result);
+        // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
+        result = self.purge.pass(cx).await.and(result);
+        result = tidy(cx.session).await.and(result);
+        let (abandoned, dropped_count) = self.abandoned.pass(cx, &unseen, &cx.host.ages()).await?;
+        self.report.cursors_dropped += dropped_count;
+        self.report_abandoned(abandoned);
+        result
+    }
+
+    /// It would miss what happens to the streams meanwhile, so it forgets them.
+    async fn stand_by(&mut self) -> Result<()> {
+        self.report_abandoned(Vec::new());
+        self.due = DueStreams::default();
+        take_ledger_changes(self.cx.session).await?;
+        Ok(())
+    }
+
+    /// Enforces some streams at once; all of them, whatever becomes of one.
+    async fn trim(
+        &mut self,
+        streams: &[StreamId],
+        read_through: impl Fn(StreamId) -> Version,
+    ) -> Result<()> {
+        let cx = self.cx;
+        let served_for = cx.host.now().since(self.served_since);
+        let enforce = async |id: StreamId| (id, cx.enforce(id, served_for, read_through(id)).await);
+        let mut calls = FuturesUnordered::from_iter(streams.iter().map(|id| enforce(*id)));
+        let mut result = Ok(());
+        while let Some((stream, enforced)) = calls.next().await {
+            match enforced {
+                Ok(Enforced { floor, dropped }) => {
+                    for cursor in &dropped {
+                        tracing::warn!(target: TARGET, %stream, cursor, "cursor dropped: its lease expired");
+                    }
+                    self.report.cursors_dropped += dropped.len() as u64;
+                    self.due.carried_out.insert(stream, floor);
+                    if !dropped.is_empty() {
+                        cx.host.publish(&self.report);
+                    }
+                }
+                Err(error) => result = Err(error).with_context(|| format!("{stream}")),
+            }
+        }
+        result
+    }
+
+    fn report_ledger(&mut self, summary: Summary) {
+        let count = summary.overdue.len() as u64;
+        if count > self.report.overdue_cursors {
+            tracing::warn!(
+                target: TARGET,
+                code = "cursors_overdue",
+                "{count} cursors with expired leases are retaining data"
+            );
+        }
+        self.report.streams = summary.held_count as u64;
+        self.report.cursors = summary.cursor_count as u64;
+        self.report.overdue_cursors = count;
+        self.report.overdue = summary.overdue.into_iter().take(NAMED_MAX).collect();
+        self.cx.host.count_cursors(summary.consumers);
+        self.cx.host.publish(&self.report);
+    }
+
+    fn report_abandoned(&mut self, mut abandoned: Vec<status::AbandonedConsumer>) {
+        let count = abandoned.len() as u64;
+        if count > self.report.abandoned_consumers {
+            tracing::warn!(
+                target: TARGET,
+                code = "consumers_abandoned",
+                consumers = ?Vec::from_iter(abandoned.iter().take(10).map(|of| &of.consumer)),
+                "{count} idle consumers are retaining data"
+            );
+        }
+        abandoned.truncate(NAMED_MAX);
+        self.report.abandoned_consumers = count;
+        self.report.abandoned = abandoned;
+    }
+}
+
+async fn tidy(session: &SessionHandle) -> Result<()> {
+    for _ in 0..TIDY_STEPS_MAX {
+        if session.request(Session::tidy_retention).await? == Response::Retained {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Summary {
+    fn of(ledger: &LedgerReplica, now: WallTime) -> Self {
+        let cursor_count = ledger.cursor_count();
+        let overdue = ledger.leased().filter_map(|(stream, name, cursor)| {
+            let overdue_ms = cursor.overdue_ms(now).filter(|_| cursor.expiry == Expiry::Hold)?;
+            let (stream, through) = (stream.0, cursor.through.0);
+            Some(status::OverdueCursor { stream, cursor: name.to_owned(), through, overdue_ms })
+        });
+        let consumers = ledger.consumers().take_while(|_| cursor_count >= CURSORS_MAX / 2);
+        Self {
+            held_count: ledger.held_count(),
+            cursor_count,
+            highest_floor: ledger.highest_floor(),
+            overdue: overdue.collect(),
+            consumers: consumers.map(|(name, count)| (name.to_owned(), count)).collect(),
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The clocks and random numbers of sessions. Unit tests take them from the simulator.
+
+#[cfg(test)]
+pub(crate) use millrace_sim::runtime::{Instant, has_bug, now_us, random, sleep, timeout};
+#[cfg(not(test))]
+pub(crate) use passwords::random_bytes as random;
+#[cfg(not(test))]
+pub(crate) use tokio::time::{Instant, sleep, timeout};
+
+/// The wall clock.
+#[cfg(not(test))]
+pub(crate) fn now_us() -> i64 {
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_micros() as i64)
+}
+
+/// Injected bugs test the simulation's oracle.
+#[cfg(not(test))]
+pub(crate) const fn has_bug(_: &str) -> bool {
+    false
+}

@@ -1,0 +1,268 @@
+//! Sessions in the simulator: a committed transaction's replies are those of a serial run in commit order,
+//! however often it was replayed (I40).
+//!
+//! Each transaction inserts its number into a journal, whose records give that order.
+
+use core::cell::RefCell;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use millrace_client::{PullOptions, Start};
+use millrace_sim::runtime::{enter, find_bug};
+use millrace_sim::{Force, Sim, Simulation};
+
+use crate::error::{Cause, Result};
+use crate::execute::Request;
+use crate::session::Session;
+use crate::settings::Settings;
+use crate::syntax::parse;
+use crate::table::Catalog;
+use crate::transaction::Then;
+use crate::value::Zone;
+
+const COMMIT_COUNT: usize = 25;
+const KEY_COUNT: u64 = 3;
+/// Longer than the simulator's outages, so that a statement could be repeated after one.
+const TIMEOUT: Duration = Duration::from_mins(2);
+const UNKNOWN_OUTCOME: &str = "08007";
+const DUPLICATE_KEY: &str = "23505";
+
+type History = Rc<RefCell<Vec<Attempt>>>;
+
+/// A transaction as its client saw it.
+#[derive(Debug)]
+struct Attempt {
+    statements: Vec<Statement>,
+    /// A crash or an unknown outcome can take the last one.
+    replies: Vec<String>,
+    outcome: Outcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Unknown,
+    Aborted,
+    /// Before the transaction of this number began.
+    Committed {
+        before: usize,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Statement {
+    Scan,
+    Select(u64),
+    Add(u64),
+    Delete(u64),
+    /// After a savepoint, to which the client returns if the key exists.
+    Insert(u64),
+}
+
+#[test]
+fn replayed_transactions_are_strictly_serializable() {
+    Simulation::new().seeds(0..8).run(scenario);
+}
+
+#[test]
+fn injected_bugs_are_found() {
+    for bug in ["replay_unchecked", "errors_not_replayed", "unknown_outcome_replayed"] {
+        let (seed, message) = find_bug(bug, scenario).expect(bug);
+        assert!(message.contains("I40"), "{bug}, seed {seed}: {message}");
+    }
+}
+
+async fn scenario(sim: Sim) -> millrace_sim::Result {
+    let mut session = connect(&sim);
+    let create = "CREATE TABLE IF NOT EXISTS journal (id int PRIMARY KEY); \
+        CREATE TABLE IF NOT EXISTS t (k int PRIMARY KEY, v int)";
+    enter(&sim, repeat(&mut session, create)).await;
+    while retain_journal(&sim).await.is_err() {}
+    let history = History::default();
+    let frontends = ["a", "b", "c"].map(|name| {
+        let history = history.clone();
+        sim.start(name, async move |sim| {
+            enter(&sim, Box::pin(run_client(&sim, &history))).await;
+            Ok(())
+        })
+    });
+    for frontend in frontends {
+        frontend.join().await;
+    }
+    sim.end_faults();
+    // It has a position in the order too, because a transaction of unknown outcome may still commit.
+    while !enter(&sim, attempt(&mut session, &history, vec![Statement::Scan], true)).await {}
+    let order = commit_order(&sim).await?;
+    check(&history.borrow(), &order);
+    Ok(())
+}
+
+async fn run_client(sim: &Sim, history: &History) {
+    let mut session = connect(sim);
+    let is_committed = |of: &&Attempt| matches!(of.outcome, Outcome::Committed { .. });
+    while history.borrow().iter().filter(is_committed).count() < COMMIT_COUNT {
+        let is_block = !sim.random().is_multiple_of(4);
+        let statements = (0..=sim.random() % 3).map(|_| Statement::draw(sim, is_block)).collect();
+        match sim.random() % 60 {
+            0 => sim.force(Force::UnknownOutcome),
+            1 => sim.force(Force::Failover),
+            _ => {}
+        }
+        attempt(&mut session, history, statements, is_block).await;
+    }
+}
+
+/// Returns whether it has committed. Outside a block, the last statement commits before its reply is sent.
+async fn attempt(
+    session: &mut Session,
+    history: &History,
+    statements: Vec<Statement>,
+    is_block: bool,
+) -> bool {
+    let number = history.borrow().len();
+    history.borrow_mut().push(Attempt {
+        statements: statements.clone(),
+        replies: Vec::new(),
+        outcome: Outcome::Unknown,
+    });
+    let run = async {
+        let begin = if is_block { "BEGIN;" } else { "" };
+        execute(session, &format!("{begin} INSERT INTO journal VALUES ({number})"), Then::Continue)
+            .await?;
+        for (count, statement) in (1..).zip(&statements) {
+            let then = if count == statements.len() { Then::Commit } else { Then::Continue };
+            let reply = match execute(session, &statement.sql(number), then).await {
+                Err(error) if error.state == DUPLICATE_KEY => {
+                    execute(session, "ROLLBACK TO s", then).await?;
+                    DUPLICATE_KEY.to_owned()
+                }
+                reply => reply?,
+            };
+            history.borrow_mut()[number].replies.push(reply);
+        }
+        if is_block {
+            execute(session, "COMMIT", Then::Commit).await?;
+        }
+        Ok(())
+    };
+    let result: Result<()> = run.await;
+    let outcome = match &result {
+        Ok(()) => Outcome::Committed { before: history.borrow().len() },
+        Err(error) if error.state == UNKNOWN_OUTCOME => Outcome::Unknown,
+        Err(_) => Outcome::Aborted,
+    };
+    history.borrow_mut()[number].outcome = outcome;
+    execute(session, "ROLLBACK", Then::Commit).await.expect("a rollback is local");
+    result.inspect_err(|error| assert_ne!(error.cause, Cause::Statement, "I40: {error:?}")).is_ok()
+}
+
+/// Compaction would remove the order.
+async fn retain_journal(sim: &Sim) -> millrace_client::Result<()> {
+    let journal = sim.db().existing_table("journal").await?;
+    sim.db().subscribe("oracle", &[journal.stream()], Start::Oldest).await.map(drop)
+}
+
+async fn commit_order(sim: &Sim) -> millrace_sim::Result<Vec<usize>> {
+    let journal = sim.db().existing_table("journal").await?;
+    let mut pull = sim.db().pull(&[journal.stream()], PullOptions::new()).await?;
+    let mut order = Vec::new();
+    while let Some(batch) = pull.next_batch().await? {
+        for found in batch.records {
+            order.push(serde_json::from_slice::<BTreeMap<&str, usize>>(&found.record.value)?["id"]);
+        }
+    }
+    Ok(order)
+}
+
+fn check(history: &[Attempt], order: &[usize]) {
+    for (number, attempt) in history.iter().enumerate() {
+        let count = order.iter().filter(|other| **other == number).count();
+        let is_true = match attempt.outcome {
+            Outcome::Unknown => count <= 1,
+            Outcome::Aborted => count == 0,
+            Outcome::Committed { before } => {
+                count == 1
+                    && order
+                        .iter()
+                        .take_while(|other| **other != number)
+                        .all(|other| *other < before)
+            }
+        };
+        assert!(is_true, "I40: {number} is {attempt:?}, but the order is {order:?}");
+    }
+    let mut rows = BTreeMap::new();
+    for &number in order {
+        let Attempt { statements, replies, .. } = &history[number];
+        let serial =
+            Vec::from_iter(statements.iter().map(|statement| statement.apply(number, &mut rows)));
+        assert!(serial.starts_with(replies), "I40: {statements:?} got {replies:?}, not {serial:?}");
+    }
+}
+
+fn connect(sim: &Sim) -> Session {
+    Session::new(Arc::new(Catalog::new(sim.db().clone())), Settings::new([]).unwrap(), TIMEOUT)
+}
+
+async fn repeat(session: &mut Session, sql: &str) {
+    while let Err(error) = execute(session, sql, Then::Commit).await {
+        assert_ne!(error.cause, Cause::Statement, "{error:?}");
+    }
+}
+
+/// Returns the last statement's tag and values.
+async fn execute(session: &mut Session, sql: &str, then: Then) -> Result<String> {
+    let mut words = Vec::new();
+    for statement in parse(sql)? {
+        let result = Box::pin(session.execute(Request::new(statement, 0), then)).await;
+        let reply = result.inspect_err(|_| session.fail())?;
+        words = vec![reply.tag];
+        words.extend(reply.rows.iter().flatten().map(|value| value.to_text(Zone::UTC)));
+    }
+    Ok(words.join(" "))
+}
+
+impl Statement {
+    fn draw(sim: &Sim, is_block: bool) -> Self {
+        let key = sim.random() % KEY_COUNT;
+        match sim.random() % 10 {
+            0 => Self::Scan,
+            1 | 2 => Self::Select(key),
+            3 | 4 => Self::Delete(key),
+            5..8 if is_block => Self::Insert(key),
+            _ => Self::Add(key),
+        }
+    }
+
+    fn sql(self, number: usize) -> String {
+        match self {
+            Self::Scan => "SELECT k, v FROM t ORDER BY k".to_owned(),
+            Self::Select(key) => format!("SELECT k, v FROM t WHERE k = {key}"),
+            Self::Add(key) => format!("UPDATE t SET v = v + {number} WHERE k = {key}"),
+            Self::Delete(key) => format!("DELETE FROM t WHERE k = {key}"),
+            Self::Insert(key) => format!("SAVEPOINT s; INSERT INTO t VALUES ({key}, {number})"),
+        }
+    }
+
+    /// Returns the reply.
+    fn apply(self, number: usize, rows: &mut BTreeMap<u64, usize>) -> String {
+        let select = |first, last| {
+            let found = Vec::from_iter(rows.range(first..=last).map(|(k, v)| format!(" {k} {v}")));
+            format!("SELECT {}{}", found.len(), found.concat())
+        };
+        match self {
+            Self::Scan => select(0, KEY_COUNT),
+            Self::Select(key) => select(key, key),
+            Self::Add(key) => {
+                rows.entry(key).and_modify(|value| *value += number);
+                format!("UPDATE {}", u8::from(rows.contains_key(&key)))
+            }
+            Self::Delete(key) => format!("DELETE {}", u8::from(rows.remove(&key).is_some())),
+            Self::Insert(key) if rows.contains_key(&key) => DUPLICATE_KEY.to_owned(),
+            Self::Insert(key) => {
+                rows.insert(key, number);
+                "INSERT 0 1".to_owned()
+            }
+        }
+    }
+}
