@@ -17,13 +17,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use client::Transaction;
 use client::async_client::{Client, CommitFuture, Lane};
 use common::{Code, Refusal, StreamId, Version};
 
 use crate::position::{FORMAT, Position, position_stream};
-use crate::retry::retry;
-use crate::streams::{ensure_internal, ensure_stream, scan, trimmed_through};
+use crate::retry::{client_code, retry};
+use crate::streams::{describe, ensure_internal, ensure_stream, scan};
 use crate::wal2json::SourceTransaction;
 
 /// Commits in flight.
@@ -247,19 +248,7 @@ impl<'a> Ingester<'a> {
             None => client.read_version().await?,
         };
         let claimed = client.commit(source.claim_at(read_version)).await?.position.version;
-        let (mut value, mut stored_at) = (None, Version::ZERO);
-        scan(client, positions, after, claimed, |delivered| {
-            (value, stored_at) = (Some(delivered.record.value), delivered.position.version);
-            Ok(())
-        })
-        .await?;
-        if value.is_none() && trimmed_through(client, positions).await? > Version::ZERO {
-            let detail = format!(
-                "the position in {name} has been trimmed, so transactions could be stored twice. Use a new \
-                 --source with only new transactions, or a new --source and --prefix with the whole capture"
-            );
-            return Err(Refusal::new(Code::Trimmed, detail).into());
-        }
+        let (value, stored_at) = last_position(client, (positions, &name), after, claimed).await?;
         let stored = value.as_deref().map(Position::decode).transpose().context(name)?;
         let ingester = Self {
             client,
@@ -307,4 +296,41 @@ impl Source {
     fn conflict_key(&self, name: &str) -> Vec<u8> {
         format!("ingest/{}/{name}", self.name).into_bytes()
     }
+}
+
+/// The last position in `(after, claimed]`, and its version. The claim must be repeated if another ingester
+/// trims the stream meanwhile.
+async fn last_position(
+    client: &Client,
+    (positions, name): (StreamId, &str),
+    after: Version,
+    claimed: Version,
+) -> Result<(Option<Bytes>, Version)> {
+    let conflict = || {
+        client::Error::new(Code::Conflict, format!("another ingester has trimmed {name}")).into()
+    };
+    let mut last = (None, Version::ZERO);
+    let read = scan(client, positions, after, claimed, |found| {
+        last = (Some(found.record.value), found.position.version);
+        Ok(())
+    });
+    match read.await {
+        Err(error) if client_code(&error) == Some(Code::Trimmed) => return Err(conflict()),
+        read => read?,
+    }
+    if last.0.is_some() {
+        return Ok(last);
+    }
+    let state = describe(client, positions).await?;
+    if state.last_version > claimed {
+        return Err(conflict());
+    }
+    if state.trimmed_through > Version::ZERO {
+        let detail = format!(
+            "the position in {name} has been trimmed, so transactions could be stored twice. Use a new \
+             --source with only new transactions, or a new --source and --prefix with the whole capture"
+        );
+        return Err(Refusal::new(Code::Trimmed, detail).into());
+    }
+    Ok(last)
 }

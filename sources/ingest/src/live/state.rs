@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use client::async_client::Client;
+use common::internal::Selector;
 use common::record::Record;
 use common::{Code, StreamId, Version};
 use serde::de::DeserializeOwned;
@@ -20,6 +21,7 @@ use serde_json::json;
 use super::database::{Definition, Origin, Relation};
 use super::errors::refuse;
 use super::options::{Format, Options};
+use super::properties::look_up;
 use crate::change::TableName;
 use crate::checkpoint::Header;
 use crate::history::history_stream;
@@ -79,11 +81,16 @@ pub(super) fn state_stream(source: &str) -> String {
 
 /// The settings of an existing source, or `None` if the name is free.
 pub(super) async fn stored_settings(client: &Client, source: &str) -> Result<Option<Settings>> {
-    let find = async |name: String| retry(|| async { Ok(client.find_stream(&name).await?) }).await;
-    if let Some(stream) = find(state_stream(check_source_name(source)?)).await? {
+    let state = state_stream(check_source_name(source)?);
+    let positions = position_stream(source);
+    // One lookup, because another ingester may be creating both.
+    let catalog =
+        look_up(client, [&state, &positions].map(|name| Selector::Name(name.clone())).into())
+            .await?;
+    if let Some(stream) = catalog.find(&state) {
         return Ok(retry(|| load(client, stream)).await?.settings);
     }
-    if find(position_stream(source)).await?.is_some() {
+    if catalog.find(&positions).is_some() {
         let detail =
             format!("the source {source:?} belongs to another kind of input; use another --source");
         return refuse(Code::SourceMismatch, detail);
