@@ -102,7 +102,7 @@ bugs! {
     CopyLess "R18" "A catch-up copies only the streams of which the receiver is the first replica."
         ["I12" "O11"],
     FirstCopyOnly "R19" "A catch-up uses only the first source's response." ["I12" "halted" "O11"],
-    SeatByNumber "R22" "A replacement node is placed by its id instead of its slot." ["I12" "O5" "O11"],
+    SeatByNumber "R22" "A replacement node is placed by its id instead of its slot." ["I18" "I12" "O5" "O11"],
     ServeMoved "R30" "A log server answers for streams that have moved." ["O11" "I12" "O5" "I13" "workload"],
     KeepObsolete "R31" "A log server that gains streams keeps its old log." ["halted" "I12" "I18" "O11"],
     PreparedNotPushed "R32" "New streams miss a prepared log server." ["I12" "I18" "O11" "halted"],

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use common::membership::SlotMap;
 use common::message::{EpochPlan, Recruit, ResolverShare};
 use common::{Cx, Endpoint, Gather, Gathered, InjectedBug, Mark, NodeId, Note, Role, Version};
 
@@ -35,7 +34,7 @@ impl Leader {
             self.returns.note_failure(cx);
         }
         if cx.has_bug(InjectedBug::SeatByNumber) {
-            plan.seats = SlotMap::new();
+            plan.seats.keep_assignments_of(&[]);
         }
         if !plan.absent.is_empty() {
             cx.mark(Mark::RecoveredWithoutLog);
