@@ -62,7 +62,18 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-pub(super) async fn run(
+/// It is not async, so that only this crate compiles the driver.
+pub(super) fn spawn(
+    endpoint: QuicEndpoint,
+    inputs: Inputs,
+    addresses: Vec<String>,
+    options: ConnectOptions,
+    first: oneshot::Sender<Result<(), String>>,
+) {
+    tokio::spawn(run(endpoint, inputs, addresses, options, first));
+}
+
+async fn run(
     endpoint: QuicEndpoint,
     mut inputs: Inputs,
     addresses: Vec<String>,

@@ -143,7 +143,7 @@ impl Client {
         let (handle, jobs) = SessionHandle::new();
         let (client, close_request) = Self::on_session(handle);
         let inputs = driver::Inputs { jobs, events, close_request };
-        tokio::spawn(driver::run(endpoint, inputs, addresses, options, first));
+        driver::spawn(endpoint, inputs, addresses, options, first);
         match connected.await {
             Ok(Ok(())) => Ok(client),
             Ok(Err(why)) => Err(ConnectError::Unreachable(why)),

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use common::Version;
+use futures_util::future::LocalBoxFuture;
 use kafka_protocol::messages::{
     ApiKey, FetchRequest, FetchResponse, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
@@ -110,7 +111,7 @@ impl Connection {
             Box::pin(self.fetch(request, &mut out)).await?;
         } else {
             let key = request.key;
-            Box::pin(self.dispatch(request, &mut out)).await?;
+            self.dispatch_boxed(request, &mut out).await?;
             self.note_response(key);
         }
         let _reservation = self.gateway.fetch_budget.reserve(out.len());
@@ -156,6 +157,15 @@ impl Connection {
             ApiKey::OffsetCommit => commits.has_begun = true,
             _ => {}
         }
+    }
+
+    /// Erases the future's type, so that only this crate compiles the handlers.
+    fn dispatch_boxed<'a>(
+        &'a self,
+        request: Request,
+        out: &'a mut BytesMut,
+    ) -> LocalBoxFuture<'a, Result<(), Close>> {
+        Box::pin(self.dispatch(request, out))
     }
 
     async fn dispatch(&self, request: Request, out: &mut BytesMut) -> Result<(), Close> {

@@ -9,6 +9,7 @@ use client::internal::{SnapshotSink, TableReader, Update};
 use client::{Committed, Error, PullFrom, Pulled, RecordRun};
 use common::internal::CatalogReplica;
 use common::{Code, StreamId, Time, Version};
+use futures_util::future::LocalBoxFuture;
 
 use super::usage::Shares;
 use super::{Changes, Owners, STREAM_NAME, State};
@@ -249,38 +250,40 @@ impl Store {
     }
 
     /// The new state replaces the old one only when it is up to date.
-    async fn load(&self) -> Result<Option<TableReader>, Error> {
-        let catalog = self.recent_catalog().await;
-        let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
-        let mut state = State::default();
-        let mut rows =
-            TableReader::new(self.session.clone(), Vec::from_iter(stream), PullFrom::after);
-        if stream.is_some() {
-            rows.load(&mut state).await?;
-        }
-        let version = self.session.read_version().await?.max(catalog.through);
-        while stream.is_some() && state.through < version {
-            let Update::Changes(pulled) = rows.next(version).await? else { return Ok(None) };
-            state.apply_through(&pulled, pulled.through)?;
-            state.through = pulled.through;
-        }
-        let (mut after, through) = (catalog.through, state.through.max(version));
-        let mut state = State { stream, catalog, through, ..state };
-        let mut reader =
-            self.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
-        while after < through {
-            let pulled = reader.next(through).await?;
-            state.apply_through(&pulled, through)?;
-            after = pulled.through;
-        }
-        if state.catalog.find(STREAM_NAME) != stream {
-            return Ok(None);
-        }
-        let streams = [StreamId::CATALOG].into_iter().chain(stream).collect();
-        let mut reader = TableReader::new(self.session.clone(), streams, PullFrom::after);
-        reader.resume(through).await?;
-        self.state.replace(state);
-        Ok(Some(reader))
+    fn load(&self) -> LocalBoxFuture<'_, Result<Option<TableReader>, Error>> {
+        Box::pin(async move {
+            let catalog = self.recent_catalog().await;
+            let stream = self.session.find_stream(STREAM_NAME.to_owned()).await?;
+            let mut state = State::default();
+            let mut rows =
+                TableReader::new(self.session.clone(), Vec::from_iter(stream), PullFrom::after);
+            if stream.is_some() {
+                rows.load(&mut state).await?;
+            }
+            let version = self.session.read_version().await?.max(catalog.through);
+            while stream.is_some() && state.through < version {
+                let Update::Changes(pulled) = rows.next(version).await? else { return Ok(None) };
+                state.apply_through(&pulled, pulled.through)?;
+                state.through = pulled.through;
+            }
+            let (mut after, through) = (catalog.through, state.through.max(version));
+            let mut state = State { stream, catalog, through, ..state };
+            let mut reader =
+                self.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
+            while after < through {
+                let pulled = reader.next(through).await?;
+                state.apply_through(&pulled, through)?;
+                after = pulled.through;
+            }
+            if state.catalog.find(STREAM_NAME) != stream {
+                return Ok(None);
+            }
+            let streams = [StreamId::CATALOG].into_iter().chain(stream).collect();
+            let mut reader = TableReader::new(self.session.clone(), streams, PullFrom::after);
+            reader.resume(through).await?;
+            self.state.replace(state);
+            Ok(Some(reader))
+        })
     }
 
     /// Empty if there is none.

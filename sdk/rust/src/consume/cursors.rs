@@ -15,6 +15,7 @@ use client::Error;
 use common::Refusal;
 use common::catalog::check_name;
 use common::internal::SubscriptionId;
+use futures_util::future::BoxFuture;
 
 pub(super) use self::change::Stored;
 use self::change::{Changed, Target, Write};
@@ -188,28 +189,34 @@ impl Cursors {
     }
 
     /// Never moves a cursor back. Renews its lease, if it has one.
-    pub(super) async fn advance(&self, through: Version) -> Result<()> {
-        let streams = match self.subscription.filter(|_| self.is_sparse()) {
-            Some(id) => main_first(Some(id.main), lock(&self.due).keys().copied()),
-            None => self.all(),
-        };
-        let changed =
-            self.change(&streams, |stream, stored| self.advanced(stream, stored, through)).await?;
-        let is_separate = |stream: &StreamId| changed.separate.contains(stream);
-        let is_written = |stream: &StreamId| changed.positions.starts.contains_key(stream);
-        lock(&self.due)
-            .retain(|stream, last| *last > through || !is_written(stream) || is_separate(stream));
-        self.drop_deleted(through).await
+    pub(super) fn advance(&self, through: Version) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let streams = match self.subscription.filter(|_| self.is_sparse()) {
+                Some(id) => main_first(Some(id.main), lock(&self.due).keys().copied()),
+                None => self.all(),
+            };
+            let changed = self
+                .change(&streams, |stream, stored| self.advanced(stream, stored, through))
+                .await?;
+            let is_separate = |stream: &StreamId| changed.separate.contains(stream);
+            let is_written = |stream: &StreamId| changed.positions.starts.contains_key(stream);
+            lock(&self.due).retain(|stream, last| {
+                *last > through || !is_written(stream) || is_separate(stream)
+            });
+            self.drop_deleted(through).await
+        })
     }
 
-    pub(super) async fn remove(&self) -> Result<()> {
-        let gone = Target {
-            through: Version::ZERO,
-            snapshot: None,
-            is_after_trim: false,
-            write: Write::Drop,
-        };
-        self.change(&self.all(), |_, _| Ok(gone)).await.map(drop)
+    pub(super) fn remove(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let gone = Target {
+                through: Version::ZERO,
+                snapshot: None,
+                is_after_trim: false,
+                write: Write::Drop,
+            };
+            self.change(&self.all(), |_, _| Ok(gone)).await.map(drop)
+        })
     }
 
     pub(super) async fn stored(&self) -> Result<BTreeMap<StreamId, Stored>> {

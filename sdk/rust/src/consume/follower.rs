@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use client::PullFrom;
 use client::handle::Reader;
 use common::LIFE_VERSIONS_MAX;
+use futures_util::future::BoxFuture;
 
 use super::changes::Changes;
 use super::oldest::{self, Oldest};
@@ -80,42 +81,46 @@ impl Follower {
     }
 
     /// Waits for records, or until the log is known through `want`. Dropping the future loses nothing.
-    pub(super) async fn next(&mut self, want: Option<Version>) -> Result<Vec<Batch>> {
-        if self.reader.is_none() {
-            self.open(want.unwrap_or_default()).await?;
-        }
-        let Some((reader, end)) = &mut self.reader else { return Ok(Vec::new()) };
-        let end = *end;
-        let want = want.into_iter().chain((end < Version::MAX).then_some(end)).min();
-        // After an error, the next call starts again from `through`.
-        let pulled =
-            reader.next(want.unwrap_or_default()).await.inspect_err(|_| self.reader = None)?;
-        let through = pulled.through.min(end);
-        let (mut batches, mut offsets) = (Vec::new(), Vec::new());
-        for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
-            let mut records = batch.records().inspect_err(|_| self.reader = None)?;
-            self.typed.show_keys(&mut records);
-            if self.filters_here() {
-                records.retain(|of| {
-                    of.stream == StreamId::CATALOG
-                        || self.filter.matches_at(&of.record, batch.commit_time)
-                });
+    pub(super) fn next(&mut self, want: Option<Version>) -> BoxFuture<'_, Result<Vec<Batch>>> {
+        Box::pin(async move {
+            if self.reader.is_none() {
+                self.open(want.unwrap_or_default()).await?;
             }
-            if self.changes.is_some() {
-                offsets.extend(batch.blocks.iter().map(|block| (block.stream, block.end_offset())));
+            let Some((reader, end)) = &mut self.reader else { return Ok(Vec::new()) };
+            let end = *end;
+            let want = want.into_iter().chain((end < Version::MAX).then_some(end)).min();
+            // After an error, the next call starts again from `through`.
+            let pulled =
+                reader.next(want.unwrap_or_default()).await.inspect_err(|_| self.reader = None)?;
+            let through = pulled.through.min(end);
+            let (mut batches, mut offsets) = (Vec::new(), Vec::new());
+            for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {
+                let mut records = batch.records().inspect_err(|_| self.reader = None)?;
+                self.typed.show_keys(&mut records);
+                if self.filters_here() {
+                    records.retain(|of| {
+                        of.stream == StreamId::CATALOG
+                            || self.filter.matches_at(&of.record, batch.commit_time)
+                    });
+                }
+                if self.changes.is_some() {
+                    offsets.extend(
+                        batch.blocks.iter().map(|block| (block.stream, block.end_offset())),
+                    );
+                }
+                if !records.is_empty() {
+                    batches.push(Batch {
+                        records,
+                        may_be_partial: batch.version <= self.whole_after,
+                        ..Batch::new(batch.version, batch.commit_time)
+                    });
+                }
             }
-            if !records.is_empty() {
-                batches.push(Batch {
-                    records,
-                    may_be_partial: batch.version <= self.whole_after,
-                    ..Batch::new(batch.version, batch.commit_time)
-                });
-            }
-        }
-        self.offsets.extend(offsets);
-        self.through = through;
-        self.reader.take_if(|_| through == end);
-        Ok(batches)
+            self.offsets.extend(offsets);
+            self.through = through;
+            self.reader.take_if(|_| through == end);
+            Ok(batches)
+        })
     }
 
     pub(super) fn reads(&self, stream: StreamId) -> bool {

@@ -19,6 +19,7 @@ use core::pin::pin;
 use core::time::Duration;
 
 use common::{Backoff, IdempotencyId, Refusal};
+use futures_util::future::BoxFuture;
 
 pub use self::combiner::Combiner;
 pub use self::direct::DirectAttempt;
@@ -144,7 +145,7 @@ impl Attempts {
         let db = self.db.clone();
         loop {
             if self.failure.is_some() {
-                let _timed_out = db.until(self.deadline, "a retry", Box::pin(self.wait())).await;
+                let _timed_out = db.until(self.deadline, "a retry", self.wait()).await;
             }
             if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
                 self.priority.withdraw(&db);
@@ -183,7 +184,7 @@ impl Attempts {
             }
             // The feed may have changed the database under the body, so its refusal is checked too.
             (Ok(buffer), Err(error)) if self.service.is_some() => {
-                match Box::pin(self.commit_or_retry(&mut buffer.without_writes(), began)).await {
+                match self.commit_or_retry(&mut buffer.without_writes(), began).await {
                     Ok(None) => Ok(None),
                     _ => Err(error),
                 }
@@ -248,13 +249,15 @@ impl Attempts {
         }
     }
 
-    async fn commit_or_retry(
-        &mut self,
-        buffer: &mut Buffer,
+    fn commit_or_retry<'a>(
+        &'a mut self,
+        buffer: &'a mut Buffer,
         began: Duration,
-    ) -> Result<Option<Committed>> {
-        let committed = self.commit(buffer, began).await;
-        committed.map(Some).or_else(|failure| self.retry_after(failure).map(|()| None))
+    ) -> BoxFuture<'a, Result<Option<Committed>>> {
+        Box::pin(async move {
+            let committed = self.commit(buffer, began).await;
+            committed.map(Some).or_else(|failure| self.retry_after(failure).map(|()| None))
+        })
     }
 
     async fn commit(&mut self, buffer: &mut Buffer, began: Duration) -> Result<Committed, Failure> {
@@ -382,22 +385,25 @@ impl Attempts {
         Ok(())
     }
 
-    async fn wait(&mut self) {
-        let Some(Failure { error, hot }) = &self.failure else { return };
-        let db = &self.db;
-        if error.conflicts.is_empty() {
-            return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
-        }
-        if let (None, Some(hot)) = (&self.turn, hot) {
-            let is_first = !db.0.queues.exists(hot);
-            self.turn =
-                Some(db.until(self.patience(), "a turn", db.0.queues.join(hot.clone())).await.ok());
-            if !is_first {
-                return;
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(Failure { error, hot }) = &self.failure else { return };
+            let db = &self.db;
+            if error.conflicts.is_empty() {
+                return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
             }
-        }
-        let patience = self.patience();
-        self.priority.wait(db, patience).await;
+            if let (None, Some(hot)) = (&self.turn, hot) {
+                let is_first = !db.0.queues.exists(hot);
+                self.turn = Some(
+                    db.until(self.patience(), "a turn", db.0.queues.join(hot.clone())).await.ok(),
+                );
+                if !is_first {
+                    return;
+                }
+            }
+            let patience = self.patience();
+            self.priority.wait(db, patience).await;
+        })
     }
 
     /// Waiting for other transactions must not use up the whole timeout.

@@ -18,6 +18,7 @@ use bytes::Buf;
 use client::{Error, PullFrom, conflict_key};
 use common::catalog::priority_name;
 use common::retention::Policy;
+use futures_util::future::BoxFuture;
 
 use crate::range::ConflictRange;
 use crate::{Code, Database, Record, StreamId, Version, lock};
@@ -100,23 +101,25 @@ pub(super) fn stream_of(db: &Database, table: StreamId) -> Option<StreamId> {
 }
 
 impl Request {
-    pub(super) async fn send(&self, db: &Database, scope: Scope) {
-        let mut part = self.clone();
-        if let Scope::Table(table) = scope {
-            part.ranges.retain(|range| range.table() == Some(table));
-        }
-        let commit = async {
-            let (stream, mut transaction) = (scope.open(db).await?, client::Transaction::new());
-            // An internal stream needs a write range, and a withdrawal has no other.
-            transaction
-                .at_most_once()
-                .record(stream, &part.encode())
-                .write_point(&conflict_key(stream, b""));
-            part.ranges.iter().for_each(|range| range.declare_write(&mut transaction));
-            // Nobody waits for a withdrawal.
-            db.0.session.commit_detached(transaction).await
-        };
-        scope.attempt(db, commit).await;
+    pub(super) fn send<'a>(&'a self, db: &'a Database, scope: Scope) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut part = self.clone();
+            if let Scope::Table(table) = scope {
+                part.ranges.retain(|range| range.table() == Some(table));
+            }
+            let commit = async {
+                let (stream, mut transaction) = (scope.open(db).await?, client::Transaction::new());
+                // An internal stream needs a write range, and a withdrawal has no other.
+                transaction
+                    .at_most_once()
+                    .record(stream, &part.encode())
+                    .write_point(&conflict_key(stream, b""));
+                part.ranges.iter().for_each(|range| range.declare_write(&mut transaction));
+                // Nobody waits for a withdrawal.
+                db.0.session.commit_detached(transaction).await
+            };
+            scope.attempt(db, commit).await;
+        })
     }
 
     fn encode(&self) -> Record {

@@ -7,6 +7,7 @@ use core::pin::pin;
 
 use common::message::{RowQuery, Rows};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 use super::{Attempt, Isolation, Open, Transaction};
 use crate::retry::reads_hold;
@@ -64,7 +65,7 @@ impl Transaction {
             rows => return Ok((self.keep_error(rows)?, version)),
         }
         let Attempt { db, deadline, .. } = &*self.attempt;
-        let advanced = db.until(*deadline, "a fresh read version", Box::pin(self.advance(version)));
+        let advanced = db.until(*deadline, "a fresh read version", self.advance(version));
         let version = self.keep_error(advanced.await.flatten())?;
         Ok((self.keep_error(self.rows_at(table, query, version, IfTooOld::Load).await)?, version))
     }
@@ -109,26 +110,28 @@ impl Transaction {
     }
 
     /// Returns the read version afterwards, which is `from` if it cannot advance.
-    async fn advance(&self, from: Version) -> Result<Version> {
-        let _exclusive = self.attempt.advancing.lock().await;
-        let read_count = |open: &Open| {
-            let may_advance = open.buffer.read_version == Some(from) && !open.is_version_fixed;
-            may_advance.then_some(open.buffer.reads.len())
-        };
-        // A concurrent read may end during the check, which then starts over.
-        while let Some(count) = self.update(|open| Ok(read_count(open)))? {
-            let latest = self.attempt.db.latest_version().await?;
-            let holds = latest > from && self.reads_hold_at(latest).await?;
-            self.update(|open| {
-                open.is_version_fixed |= !holds;
-                if read_count(open) == Some(count) {
-                    (open.buffer.read_version, open.has_advanced) = (None, true);
-                    self.start_at(open, latest);
-                }
-                Ok(())
-            })?;
-        }
-        self.current_version().await
+    fn advance(&self, from: Version) -> BoxFuture<'_, Result<Version>> {
+        Box::pin(async move {
+            let _exclusive = self.attempt.advancing.lock().await;
+            let read_count = |open: &Open| {
+                let may_advance = open.buffer.read_version == Some(from) && !open.is_version_fixed;
+                may_advance.then_some(open.buffer.reads.len())
+            };
+            // A concurrent read may end during the check, which then starts over.
+            while let Some(count) = self.update(|open| Ok(read_count(open)))? {
+                let latest = self.attempt.db.latest_version().await?;
+                let holds = latest > from && self.reads_hold_at(latest).await?;
+                self.update(|open| {
+                    open.is_version_fixed |= !holds;
+                    if read_count(open) == Some(count) {
+                        (open.buffer.read_version, open.has_advanced) = (None, true);
+                        self.start_at(open, latest);
+                    }
+                    Ok(())
+                })?;
+            }
+            self.current_version().await
+        })
     }
 
     fn start_at(&self, open: &mut Open, version: Version) -> Version {

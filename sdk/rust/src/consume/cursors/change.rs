@@ -11,6 +11,7 @@ use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
 };
 use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry};
+use futures_util::future::BoxFuture;
 
 use super::Cursors;
 use crate::consume::OnDeletion;
@@ -95,28 +96,36 @@ impl Cursors {
     }
 
     /// Always includes the main cursor.
-    pub(super) async fn read(&self, streams: &[StreamId]) -> Result<Found, Error> {
-        let own = streams.iter().copied().chain(self.subscription.map(|id| id.main));
-        let own = Arc::new(BTreeSet::from_iter(own));
-        let mut stores = BTreeMap::new();
-        loop {
-            let (found, has_others) = self.read_with(own.clone(), stores.clone()).await?;
-            // Most checkpoints need no catalog. A cursor that inherits has no snapshot.
-            let candidates = found.stored.iter().filter(|(_, of)| has_others && !of.tags.inherits);
-            let candidates = Vec::from_iter(candidates.map(|(id, _)| *id));
-            if candidates.iter().all(|id| stores.contains_key(id)) {
-                return Ok(found);
+    pub(super) fn read<'a>(
+        &'a self,
+        streams: &'a [StreamId],
+    ) -> BoxFuture<'a, Result<Found, Error>> {
+        Box::pin(async move {
+            let own = streams.iter().copied().chain(self.subscription.map(|id| id.main));
+            let own = Arc::new(BTreeSet::from_iter(own));
+            let mut stores = BTreeMap::new();
+            loop {
+                let (found, has_others) = self.read_with(own.clone(), stores.clone()).await?;
+                // Most checkpoints need no catalog. A cursor that inherits has no snapshot.
+                let candidates =
+                    found.stored.iter().filter(|(_, of)| has_others && !of.tags.inherits);
+                let candidates = Vec::from_iter(candidates.map(|(id, _)| *id));
+                if candidates.iter().all(|id| stores.contains_key(id)) {
+                    return Ok(found);
+                }
+                let selectors = candidates.iter().copied().map(Selector::snapshot_of).collect();
+                let catalog = self.db.0.session.look_up(selectors).await?;
+                let known_count = stores.len();
+                stores.extend(
+                    candidates
+                        .into_iter()
+                        .filter_map(|id| Some((id, catalog.snapshot_stream(id)?))),
+                );
+                if stores.len() == known_count {
+                    return Ok(found);
+                }
             }
-            let selectors = candidates.iter().copied().map(Selector::snapshot_of).collect();
-            let catalog = self.db.0.session.look_up(selectors).await?;
-            let known_count = stores.len();
-            stores.extend(
-                candidates.into_iter().filter_map(|id| Some((id, catalog.snapshot_stream(id)?))),
-            );
-            if stores.len() == known_count {
-                return Ok(found);
-            }
-        }
+        })
     }
 
     /// `stores` has the known snapshot streams. Also returns whether the consumer has a cursor that may be on

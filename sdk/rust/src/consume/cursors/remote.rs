@@ -6,6 +6,7 @@ use std::sync::Arc;
 use client::{Error, PullFrom};
 use common::catalog::{Kind, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
+use futures_util::future::BoxFuture;
 
 use super::Cursors;
 use crate::consume::OnDeletion;
@@ -119,58 +120,67 @@ impl Cursors {
     }
 
     /// A checkpoint by prefix also takes back the cursors that were moved on their own.
-    async fn advance_as(self, id: SubscriptionId, through: Version) -> Result<()> {
-        if id.has_prefix {
-            self.find_deleted(id).await?;
-        }
-        let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
-        let (is_by_prefix, deleted) =
-            (self.on_deletion == OnDeletion::Continue, lock(&self.deleted).clone());
-        let found = self.read_own(move |ledger| {
-            let (mut separate, mut inheriting, mut omitted) = (Vec::new(), Vec::new(), Vec::new());
-            let mut omits_separate = false;
-            for (stream, tags) in ledger.streams_of(&name) {
-                match (streams.contains(&stream), tags.inherits) {
-                    _ if tags.subscription != Some(id) || deleted.contains(&stream) => {}
-                    (true, true) => {
-                        inheriting.push((stream, ledger.cursor(stream, &name)?.through))
-                    }
-                    (true, false) => separate.push(stream),
-                    (false, true) if id.has_prefix => {
-                        omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through));
-                    }
-                    (false, false) if id.has_prefix => omits_separate = true,
-                    (false, _) => return None,
-                }
+    fn advance_as(self, id: SubscriptionId, through: Version) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            if id.has_prefix {
+                self.find_deleted(id).await?;
             }
-            let has_main = ledger.tags(id.main, &name).subscription == Some(id);
-            let is_own = |stream: &StreamId| ledger.tags(*stream, &name).subscription == Some(id);
-            let strays = Vec::from_iter(streams.iter().copied().filter(|id| !is_own(id)));
-            let is_whole = has_main && (strays.is_empty() || is_by_prefix);
-            separate.extend(strays);
-            omitted.retain(|(stream, position)| *stream != id.main && *position < through);
-            is_whole.then_some((separate, BTreeMap::from_iter(inheriting), omitted, omits_separate))
-        });
-        let Some((separate, inheriting, omitted, omits_separate)) = found.await? else {
-            return self.advance(through).await;
-        };
-        let listed = self.all();
-        let whole = self.of(Some(id));
-        // The check for a loss comes after `find_deleted`, so that it covers those streams.
-        if omits_separate
-            || !whole.db.retrying(|| whole.are_idle(&omitted, through)).await?
-            || (id.has_prefix && !is_by_prefix && whole.has_loss(id.main).await?)
-        {
-            let own = |stream| if stream == id.main { Version::ZERO } else { through };
-            let advanced = |stream, stored| whole.advanced(stream, stored, own(stream));
-            return whole.change(&listed, advanced).await.map(drop);
-        }
-        lock(&whole.due).extend(separate.into_iter().map(|id| (id, through)));
-        if whole.is_sparse() {
-            let behind = whole.with_records(&inheriting, through).await?;
-            lock(&whole.due).extend(behind.into_iter().map(|id| (id, through)));
-        }
-        whole.advance(through).await
+            let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
+            let (is_by_prefix, deleted) =
+                (self.on_deletion == OnDeletion::Continue, lock(&self.deleted).clone());
+            let found = self.read_own(move |ledger| {
+                let (mut separate, mut inheriting, mut omitted) =
+                    (Vec::new(), Vec::new(), Vec::new());
+                let mut omits_separate = false;
+                for (stream, tags) in ledger.streams_of(&name) {
+                    match (streams.contains(&stream), tags.inherits) {
+                        _ if tags.subscription != Some(id) || deleted.contains(&stream) => {}
+                        (true, true) => {
+                            inheriting.push((stream, ledger.cursor(stream, &name)?.through))
+                        }
+                        (true, false) => separate.push(stream),
+                        (false, true) if id.has_prefix => {
+                            omitted.push((stream, ledger.inherited_cursor(stream, &name)?.through));
+                        }
+                        (false, false) if id.has_prefix => omits_separate = true,
+                        (false, _) => return None,
+                    }
+                }
+                let has_main = ledger.tags(id.main, &name).subscription == Some(id);
+                let is_own =
+                    |stream: &StreamId| ledger.tags(*stream, &name).subscription == Some(id);
+                let strays = Vec::from_iter(streams.iter().copied().filter(|id| !is_own(id)));
+                let is_whole = has_main && (strays.is_empty() || is_by_prefix);
+                separate.extend(strays);
+                omitted.retain(|(stream, position)| *stream != id.main && *position < through);
+                is_whole.then_some((
+                    separate,
+                    BTreeMap::from_iter(inheriting),
+                    omitted,
+                    omits_separate,
+                ))
+            });
+            let Some((separate, inheriting, omitted, omits_separate)) = found.await? else {
+                return self.advance(through).await;
+            };
+            let listed = self.all();
+            let whole = self.of(Some(id));
+            // The check for a loss comes after `find_deleted`, so that it covers those streams.
+            if omits_separate
+                || !whole.db.retrying(|| whole.are_idle(&omitted, through)).await?
+                || (id.has_prefix && !is_by_prefix && whole.has_loss(id.main).await?)
+            {
+                let own = |stream| if stream == id.main { Version::ZERO } else { through };
+                let advanced = |stream, stored| whole.advanced(stream, stored, own(stream));
+                return whole.change(&listed, advanced).await.map(drop);
+            }
+            lock(&whole.due).extend(separate.into_iter().map(|id| (id, through)));
+            if whole.is_sparse() {
+                let behind = whole.with_records(&inheriting, through).await?;
+                lock(&whole.due).extend(behind.into_iter().map(|id| (id, through)));
+            }
+            whole.advance(through).await
+        })
     }
 
     /// Reads a ledger that has all cursors of this consumer.
