@@ -34,6 +34,9 @@ def check(context: Context) -> str:
     outages.break_reload()
     outages.corrupt_block()
     outages.fill_disk()
+    outages.mix_settings()
+    outages.abandon_consumer()
+    outages.lose_bucket()
     expect(outages.shown == alert_names(), f"no outage for {alert_names() - outages.shown}")
     return f"{len(outages.shown)} of {len(alert_names())} alerts fired and ended"
 
@@ -96,16 +99,9 @@ class Outages:
             self.cluster.restart(2, 3)
 
     def cut_off_node(self) -> None:
-        server = self.cluster.servers[3]
-        with self.repaired():
-            server.kill()
-            server.command.append(f"--listen={free_address()}")
-            server.start()
+        with self.repaired(), restarted_with(self.cluster, 3, f"--listen={free_address()}"):
             alerts = ("NodeNotServing", "NodeUnreachable", "LogServerAbsent", "NoFaultTolerance")
             self.fires("a node listens on the wrong port", *alerts)
-            server.kill()
-            server.command.pop()
-            self.cluster.restart(3)
 
     def drain_without_standby(self) -> None:
         with self.repaired():
@@ -163,6 +159,32 @@ class Outages:
             for stream in ("filler", "archive", "orders"):
                 self.single.cli("stream", "delete", stream, "--force")
 
+    def mix_settings(self) -> None:
+        with self.repaired(), restarted_with(self.cluster, 3, "--knob=id_life_versions=300000000"):
+            self.fires("one node has a shorter life of ids", "Problem")
+
+    def abandon_consumer(self) -> None:
+        self.single.cli("stream", "create", "events")
+        self.single.cli("cursor", "create", "events", "engine", "--lease", "0s")
+        self.single.cli("append", "events", "unread")
+        with restarted_with(self.single, 1, "--knob=abandoned_after_ms=1000"), self.repaired():
+            self.fires("a consumer without a lease stops", "ConsumerAbandoned")
+            self.single.cli("cursor", "drop", "events", "engine")
+
+    def lose_bucket(self) -> None:
+        bucket = self.single.directory / "bucket"
+        options = (f"--archive={bucket}", "--archive-interval=1s")
+        with restarted_with(self.single, 1, *options), self.repaired():
+            wait_until("the archive's first manifest", lambda: any(bucket.glob("**/manifest*/*")))
+            with paused([self.single.servers[1]]):
+                moved = bucket.rename(bucket.with_name("moved"))
+                bucket.touch()
+            self.single.cli("append", "events", "unarchived")
+            self.fires("the archive's directory is gone", "ArchiveFailing", "ArchiveLagging")
+            with paused([self.single.servers[1]]):
+                bucket.unlink()
+                moved.rename(bucket)
+
     def reload(self) -> None:
         self.single.servers[1].process.send_signal(signal.SIGHUP)
 
@@ -195,6 +217,19 @@ class Outages:
             wait_until("all alerts to end", lambda: not self.prometheus.alerts(), pause=0.3)
         except Failure as failure:
             raise Failure(f"{failure}: {self.prometheus.alerts()}") from None
+
+
+@contextmanager
+def restarted_with(nodes: Millrace, node: int, *options: str) -> Iterator[None]:
+    """Does not wait for the node to serve with these options."""
+    server = nodes.servers[node]
+    server.kill()
+    server.command.extend(options)
+    server.start()
+    yield
+    server.kill()
+    del server.command[-len(options) :]
+    nodes.restart(node)
 
 
 def replace_in_log(node: Millrace, old: bytes, new: bytes) -> None:
