@@ -13,7 +13,7 @@ pub(crate) mod ledger;
 
 use core::pin::Pin;
 use core::task::{Context, Poll};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use common::catalog::{Catalog, Kind};
 use common::internal::{Feature, FeatureLevel, NewStream, Selector};
@@ -200,6 +200,24 @@ impl SessionHandle {
         }
     }
 
+    /// The versions that deleted these streams.
+    #[doc(hidden)]
+    pub async fn deletions(
+        &self,
+        streams: Vec<StreamId>,
+    ) -> Result<BTreeMap<StreamId, Version>, Error> {
+        if streams.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let selectors = streams.iter().copied().map(Selector::Deleted).collect();
+        match self.request(|session, cx, call| session.look_up(cx, call, selectors)).await? {
+            Response::Catalog(excerpt) => {
+                Ok(excerpt.streams.iter().filter_map(|of| Some((of.id, of.deleted_at?))).collect())
+            }
+            _ => self.with(move |session, _| session.known_deletions(&streams)).await,
+        }
+    }
+
     /// Reads the catalog, with every change that was acknowledged before this call. The first call pulls all
     /// of it, and the session then keeps it in memory.
     pub async fn catalog<T: Send + 'static>(
@@ -248,40 +266,14 @@ impl SessionHandle {
     }
 
     /// Fails with [`Code::UnknownStream`] if a deleted stream had the name of one of these, and records after
-    /// `after`. A reader that resumes there by name would miss them.
+    /// `after`, or was a table that was deleted after it. A reader that resumes there by name would miss the
+    /// records, or keep the table's rows.
     pub async fn check_not_replaced(
         &self,
         streams: Vec<StreamId>,
         after: Version,
     ) -> Result<(), Error> {
-        if after == Version::ZERO {
-            return Ok(());
-        }
-        let selectors = streams.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
-        let catalog = self.look_up(selectors).await?;
-        let former = BTreeSet::from_iter(streams.iter().flat_map(|id| catalog.predecessors(*id)));
-        // Newest first: an older stream of a name has only older records.
-        let mut checked = BTreeSet::new();
-        for id in former.into_iter().rev() {
-            let name = catalog.deleted_name(id).unwrap_or_default();
-            if checked.contains(&name) {
-                continue;
-            }
-            let last = self
-                .describe_at(vec![id], self.read_version().await?)
-                .await?
-                .remove(0)
-                .last_version;
-            if last > after {
-                let detail = format!(
-                    "an earlier stream named {name:?} was deleted, and may have had records after {after}. \
-                     To skip them, pull this stream after {last}; a subscription or feed needs a cursor on it"
-                );
-                return Err(Error::new(Code::UnknownStream, detail));
-            }
-            checked.extend((last > Version::ZERO).then_some(name));
-        }
-        Ok(())
+        crate::reset::check_not_replaced(self, &streams, after, |_| true).await
     }
 
     /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.

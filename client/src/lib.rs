@@ -42,6 +42,7 @@ mod interactive;
 mod last_cursors;
 mod merged_pull;
 mod released;
+mod reset;
 pub mod row;
 pub mod session;
 mod slice;
@@ -76,6 +77,7 @@ pub mod internal {
     pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::last_cursors_catalog;
+    pub use crate::reset::{DeletedEnd, Rollback, check_tables_not_replaced, ends_of_deleted};
     pub use crate::session::input::Input as SessionInput;
     pub use crate::session::request::is_not_served;
     pub use crate::session::results::Response;
@@ -83,5 +85,6 @@ pub mod internal {
     pub use crate::snapshot::partitions::TemporaryDirectory;
     pub use crate::snapshot::space::LogSpace;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
+    pub use crate::snapshot::tombstones::{Served, write_tombstones};
     pub use crate::unseen::unseen_streams;
 }

@@ -4,16 +4,19 @@
 //! batch's deletions in its version request, and the sequencer passes them on with every proxy's next
 //! version. Those deletions may still fail. A write to such a stream is therefore refused as retryable until
 //! the view has reached them.
+//!
+//! A change of a table's key counts as a deletion here, because it voids the check of a row (I34).
 
 use std::collections::{BTreeSet, VecDeque};
 
+use common::catalog::Entry;
 use common::internal::Deletions;
 use common::message::CommitOutcome;
-use common::{Code, Cx, Mark, Refusal, StreamId, Version};
+use common::{Code, Cx, LogBug, Mark, Refusal, StreamId, Version};
 
-use crate::Proxy;
 use crate::batch::{Batch, Transaction};
 use crate::catalog::written_streams;
+use crate::{Proxy, schemas};
 
 /// Further replies are merged into the last one.
 const UNSEEN_MAX: usize = 64;
@@ -48,14 +51,16 @@ impl ToldDeletions {
 }
 
 impl Batch {
-    pub(crate) fn deleted_streams(&self) -> Vec<StreamId> {
-        self.transactions.iter().flat_map(Transaction::deleted_streams).collect()
+    pub(crate) fn deleted_streams(&self, cx: &Cx<'_>) -> Vec<StreamId> {
+        self.transactions.iter().flat_map(|of| of.deleted_streams(cx)).collect()
     }
 }
 
 impl Transaction {
-    fn deleted_streams(&self) -> impl Iterator<Item = StreamId> {
-        self.definitions.iter().filter(|entry| entry.is_deletion()).map(|entry| entry.stream)
+    fn deleted_streams(&self, cx: &Cx<'_>) -> impl Iterator<Item = StreamId> + use<'_> {
+        let has_bug = cx.knobs.plants.is_active_in_log(LogBug::KeyChangeUnannounced);
+        let is_told = move |of: &&Entry| of.is_deletion() || (schemas::changes_key(of) && !has_bug);
+        self.definitions.iter().filter(is_told).map(|of| of.stream)
     }
 }
 
@@ -80,13 +85,18 @@ impl Proxy {
                 self.deletion_refusal(cx, id)
                     .or_else(|| deleted.contains(&id).then(|| being_deleted(id)))
             });
+            let is_outdated = transaction.checked_at < self.deletions.latest;
+            let refusal = refusal.or_else(|| {
+                is_outdated
+                    .then(|| schemas::check_records(self.catalog.get(), &transaction).err())?
+            });
             match refusal {
                 Some(refusal) => {
                     cx.mark(Mark::DeletionOvertook);
                     self.finish(cx, transaction, CommitOutcome::Refused(refusal));
                 }
                 None => {
-                    deleted.extend(transaction.deleted_streams());
+                    deleted.extend(transaction.deleted_streams(cx));
                     self.batches[place].transactions.push(transaction);
                 }
             }
@@ -105,7 +115,11 @@ impl Proxy {
 }
 
 fn being_deleted(stream: StreamId) -> Refusal {
-    Refusal::later(Code::Overloaded, format!("stream {stream} is being deleted"), RETRY_AFTER_MS)
+    Refusal::later(
+        Code::Overloaded,
+        format!("stream {stream} is being deleted or replaced"),
+        RETRY_AFTER_MS,
+    )
 }
 
 #[test]

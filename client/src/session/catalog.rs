@@ -60,6 +60,11 @@ impl Session {
         (self.catalog.replica.through, self.known_catalog().clone())
     }
 
+    /// As [`Session::catalog_with_version`].
+    pub(crate) fn known_deletions(&self, streams: &[StreamId]) -> BTreeMap<StreamId, Version> {
+        streams.iter().filter_map(|id| Some((*id, self.catalog.replica.deleted_at(*id)?))).collect()
+    }
+
     pub(super) fn submit_catalog(&mut self, cx: &mut Cx<'_>, call: CallId, want: Want) {
         let work = CatalogWork {
             needs_replica: matches!(want, Want::Replicate),

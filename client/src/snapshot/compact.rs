@@ -3,7 +3,7 @@
 //! Every commit to a snapshot stream requires that the stream is as this writer left it. So of two concurrent
 //! compactions at most one commits a manifest, and a crash at any step leaves the previous snapshot in force.
 
-use common::catalog::{Kind, snapshot_name};
+use common::catalog::{KAFKA_TABLES, Kind, snapshot_name};
 use common::internal::Selector;
 use common::record::Record;
 use common::retention::{Policy, managed};
@@ -14,6 +14,7 @@ use super::keys::{KeyedAppends, Status};
 use super::merge::{Merged, Merger};
 use super::partitions::TemporaryDirectory;
 use super::selection::Selection;
+use super::tombstones::{Served, write_tombstones};
 use super::{Head, Scan, Snapshot, describe, format};
 use crate::handle::SessionHandle;
 use crate::{Error, PullFrom, RecordRun, Transaction, conflict_key};
@@ -175,6 +176,11 @@ async fn is_table(handle: &SessionHandle, stream: StreamId) -> Result<bool, Erro
     Ok(handle.look_up(vec![Selector::Id(stream)]).await?.kind(stream) == Some(Kind::Table))
 }
 
+async fn has_kafka_readers(handle: &SessionHandle) -> Result<bool, Error> {
+    let catalog = handle.look_up(vec![Selector::Name(KAFKA_TABLES.to_owned())]).await?;
+    Ok(catalog.find_internal(KAFKA_TABLES).is_some())
+}
+
 struct Writer<'a> {
     handle: &'a SessionHandle,
     settings: &'a Compaction,
@@ -229,6 +235,15 @@ impl<'a> Writer<'a> {
         // In any other stream, a user's record may look like a truncate or a partial put.
         let has_table_changes = (last.truncate > Offset::ZERO || last.partial_bytes_max > 0)
             && is_table(self.handle, self.new.stream).await?;
+        // The new snapshot forgets the keys of the truncated rows.
+        if has_table_changes
+            && last.truncate >= previous.end_offset.max(Offset(1))
+            && has_kafka_readers(self.handle).await?
+        {
+            let offsets = previous.end_offset..last.truncate.plus(1);
+            let served = Served { snapshot: previous, after: previous.through, offsets };
+            Box::pin(write_tombstones(self.handle, &served, self.settings)).await?;
+        }
         let row_bytes_max = MERGED_ROW_CHUNKS_MAX.saturating_mul(self.settings.chunk_bytes);
         let mut merger = Merger::new(
             self.settings.key_bytes_max,

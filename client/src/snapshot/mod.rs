@@ -22,6 +22,7 @@ mod selection;
 pub(crate) mod space;
 pub(crate) mod table_reader;
 mod tables;
+pub(crate) mod tombstones;
 
 use common::internal::Selector;
 use common::message::{Place, StreamState};

@@ -40,6 +40,10 @@ pub enum Feature {
     CatalogReads,
     /// Schemas keep the types that captured columns have in their database.
     SourceTypes,
+    /// A table that is truncated may get another key in the same commit.
+    KeyChanges,
+    /// A table's Kafka offsets lie above those of the earlier tables of its name.
+    TableOffsets,
 }
 
 impl FeatureLevel {
@@ -96,6 +100,8 @@ impl Feature {
             Self::NodeReuse => (5, "reusing a replaced node"),
             Self::CatalogReads => (5, "checking a table's definition at the commit"),
             Self::SourceTypes => (5, "a column's source type"),
+            Self::KeyChanges => (5, "changing a table's key"),
+            Self::TableOffsets => (5, "shifting a table's Kafka offsets"),
         };
         (FeatureLevel(level), name)
     }

@@ -22,6 +22,7 @@ pub(crate) mod new_stream;
 pub(crate) mod properties;
 pub(crate) mod replica;
 mod reused_offsets;
+mod rollback;
 pub(crate) mod snapshot;
 mod streams;
 
@@ -46,6 +47,9 @@ pub const NAME_BYTES_MAX: usize = 200;
 pub const DELETIONS_MAX: usize = 4096;
 /// The stream of the Kafka gateways' state. The first gateway to start creates it.
 pub const KAFKA_STATE: &str = "__kafka/state";
+/// An empty stream, which exists once a Kafka consumer has read any table.
+#[doc(hidden)]
+pub const KAFKA_TABLES: &str = "__kafka/tables";
 /// The table in which the API stores the outcomes of requests.
 pub const API_OUTCOMES: &str = "__api/outcomes";
 /// Followed by a prefix, it names the empty stream that has the main cursors of that prefix's subscriptions.

@@ -45,6 +45,13 @@ pub fn conflict_key_end(stream: StreamId) -> Vec<u8> {
     }
 }
 
+/// The conflict key with which a transaction deletes truncated rows again. They may have had another key.
+#[doc(hidden)]
+#[must_use]
+pub fn tombstones_key(table: StreamId) -> Vec<u8> {
+    conflict_key(table, b"")
+}
+
 /// Whether the record removes all rows of its stream.
 #[must_use]
 pub fn is_truncate(record: &RecordRef<'_>) -> bool {

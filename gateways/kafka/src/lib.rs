@@ -133,6 +133,7 @@ pub struct Gateway {
     /// Heartbeats cannot commit, so the list of brokers may name dead ones.
     is_disk_full: core::cell::Cell<bool>,
     ranges: Rc<fetch::Ranges>,
+    truncates: Rc<fetch::Truncates>,
     cursors: fetch::Cursors,
     batches: fetch::BatchCache,
     compression_retry_at: core::cell::Cell<common::Time>,
@@ -176,8 +177,10 @@ impl Gateway {
         let store = Store::new(session.clone(), runtime.clone());
         let memory = config.knobs.memory;
         let budget = |full_bytes| budget::Budget::new(memory.share(full_bytes));
+        let ranges = fetch::Ranges::new(store.clone(), &config.knobs, SNAPSHOT_WAIT);
         let gateway = Rc::new(Self {
-            ranges: fetch::Ranges::new(store.clone(), &config.knobs, SNAPSHOT_WAIT),
+            truncates: fetch::Truncates::new(store.clone(), ranges.clone(), &config.knobs),
+            ranges,
             config,
             runtime,
             session,

@@ -8,12 +8,20 @@
 //! Kafka    0  1  2 |  (gap)  1003  1004      a fetch at 3 to 1003 starts with the same record
 //! ```
 //!
+//! A table that takes the name of a deleted stream has a shift of its own, so that its offsets differ from
+//! those of the earlier ones.
+//!
 //! The gateway computes with stream offsets. Only requests, responses and groups' rows have Kafka offsets.
 
-use common::catalog::Catalog;
+use common::catalog::{Catalog, KAFKA_TABLES, Kind};
 use common::{Offset, StreamId};
 
-/// For one partition. Empty unless a fork has a shift.
+/// A table's shift is a multiple of this, and follows from its id.
+const TABLE_SHIFT_UNIT: u64 = 1 << 32;
+/// Shifts repeat after so many ids, so that offsets stay exact in JavaScript's numbers.
+const TABLE_SHIFT_COUNT: u64 = 1 << 20;
+
+/// For one partition. Empty unless a fork or the table has a shift.
 #[derive(Clone)]
 pub(crate) struct OffsetMap(Vec<Jump>);
 
@@ -24,21 +32,33 @@ struct Jump {
     shift: u64,
 }
 
+/// Only the tables that are newer than [`KAFKA_TABLES`] have one, so no offset changes that was ever served.
+pub(crate) fn table_shift(catalog: &Catalog, stream: StreamId) -> Option<u64> {
+    let name = catalog.name(stream).filter(|_| catalog.kind(stream) == Some(Kind::Table))?;
+    let is_shifted =
+        stream > catalog.find_internal(KAFKA_TABLES)? && catalog.find_key(name) != Some(stream);
+    is_shifted.then(|| (1 + stream.0 % TABLE_SHIFT_COUNT) * TABLE_SHIFT_UNIT)
+}
+
 impl OffsetMap {
     pub(crate) fn of(catalog: &Catalog, stream: StreamId) -> Self {
-        let forks = catalog.forks().filter(|fork| fork.kafka_shift > 0);
-        Self(
-            forks
-                .map(|fork| Jump {
-                    start: fork.ends.get(&stream).copied(),
-                    shift: fork.kafka_shift,
-                })
-                .collect(),
-        )
+        let own = table_shift(catalog, stream).map(|shift| Jump { start: None, shift });
+        let forks = catalog.forks().filter(|fork| fork.kafka_shift > 0).map(|fork| Jump {
+            start: fork.ends.get(&stream).copied(),
+            shift: fork.kafka_shift + own.map_or(0, |own| own.shift),
+        });
+        Self(own.into_iter().chain(forks).collect())
     }
 
     pub(crate) const fn is_identity(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether a Kafka offset lies within a gap, so that it comes from records that are gone. 0 never does.
+    pub(crate) fn is_in_gap(&self, kafka_offset: i64) -> bool {
+        self.locate(kafka_offset).is_some_and(|next| {
+            ![0, self.position(next), self.record(next)].contains(&kafka_offset)
+        })
     }
 
     /// The Kafka offset of a record.
@@ -100,6 +120,10 @@ mod tests {
             for at in 0..=204 {
                 let next = records.partition_point(|record| *record < at);
                 assert_eq!(map.locate(at), Some(Offset(next as u64)), "{at} in {records:?}");
+                let is_known = |at| {
+                    at == first_position || records.contains(&at) || records.contains(&(at - 1))
+                };
+                assert_eq!(map.is_in_gap(at), at > 0 && !is_known(at), "{at} in {records:?}");
             }
         }
     }

@@ -84,6 +84,22 @@ def sdk_subscription(subject: Subject, replica: Replica) -> Result:
 
 
 @reader(lambda subject: subject.is_table)
+def sdk_subscription_with_resets(subject: Subject, replica: Replica) -> Result:
+    sdk = subject.via.sdk
+    replica.position = f"resetting-copy-of-{subject.name}"
+    end = sdk.latest_version()
+    with sdk.subscribe(replica.position, subject.table(), watermarks=0.05, deliver_resets=True) as feed:
+        while batch := feed.next_batch(HANG_SECONDS):
+            if batch.reset:
+                replica.rows.clear()
+            replica.apply_sdk(batch.records)
+            if batch.version >= end and not batch.may_be_partial:
+                feed.checkpoint(batch.version)
+                break
+    return replica.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
 def api_scan(subject: Subject, _: Replica) -> Result:
     (result,) = subject.via.api().call("read", {"reads": [{"table": subject.name}]})["results"]
     return [row["value"] for row in result["rows"]]

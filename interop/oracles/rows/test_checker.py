@@ -5,12 +5,18 @@ import unittest
 from interop.harness import Failure
 from interop.oracles.bugs import WrongResult
 from interop.oracles.rows.checker import Checker, Step
-from interop.oracles.rows.expected_failures import ExpectedFailure, keeps_old_rows, reports_trim
-from interop.oracles.rows.model import Difference, canonical
+from interop.oracles.rows.expected_failures import ExpectedFailure, reports_trim
+from interop.oracles.rows.model import Difference, Rows, canonical
 from interop.oracles.rows.threads import concurrently
 
 OLD = {"id": 1, "v": "old"}
 NEW = {"id": 2, "v": "new"}
+
+
+def keeps_old_rows(before: Rows, _: Rows) -> Difference:
+    return Difference(extra=before)
+
+
 FAILURES = [
     ExpectedFailure("truncate", "kafka", keeps_old_rows),
     ExpectedFailure("compact", "kafka", reports_trim),

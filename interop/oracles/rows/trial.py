@@ -9,20 +9,22 @@ from interop.oracles.rows.events import Event
 from interop.oracles.rows.expected_failures import EXPECTED_FAILURES
 from interop.oracles.rows.interfaces import ERRORS
 from interop.oracles.rows.model import Difference, canonical
-from interop.oracles.rows.readers import READERS, Reader
+from interop.oracles.rows.readers import READERS, Reader, sdk_subscription_with_resets
 from interop.oracles.rows.replica import Replica
 from interop.oracles.rows.subject import Subject
 from interop.oracles.rows.threads import concurrently
 from interop.oracles.rows.writers import write_through_all
 
-REPLACING_EVENTS = ("recreate", "add_primary_key")
+REPLACING_EVENTS = ("recreate",)
 # After these events only, a reader that resumes may get one of these errors. It then starts again.
 RESETTING_EVENTS = (*REPLACING_EVENTS, "restore")
+NEVER_REFUSED = (sdk_subscription_with_resets,)
 RESET_ERRORS = (
     "unknown_stream",
     "abandoned_version",
-    # librdkafka: the group's offset is gone.
+    # librdkafka: the group's offset is gone, or is from before a table's reset.
     "_AUTO_OFFSET_RESET",
+    "POLICY_VIOLATION",
     # Flink's source and sink.
     "were deleted",
     "was deleted and created again",
@@ -64,7 +66,7 @@ class Trial:
 
     def _compare(self, read: Reader, step: Step) -> None:
         checker = self.checkers[read]
-        may_reset = read in self.replicas and step.event in RESETTING_EVENTS
+        may_reset = read in self.replicas and step.event in RESETTING_EVENTS and read not in NEVER_REFUSED
         if step.event in REPLACING_EVENTS:
             checker.excused.clear()
         difference = self._read(read)
@@ -73,11 +75,6 @@ class Trial:
             difference = self._read(read)
         checker.check(difference, step)
         self.outcomes.append("excused" if difference else "equal")
-        if may_reset and step.event in checker.failures:
-            # Only its old replica is wrong, so a new one needs no excuse.
-            checker.excused.pop()
-            self.replicas.pop(read, None)
-            checker.check(self._read(read))
 
     def _read(self, read: Reader) -> Difference:
         replica = self.replicas.pop(read, Replica())

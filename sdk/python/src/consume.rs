@@ -22,6 +22,7 @@ type BatchFields = (
     Vec<u64>,
     bool,
     Vec<(u64, SchemaFields)>,
+    Vec<String>,
 );
 type SchemaFields =
     (Vec<(String, String, bool)>, Vec<String>, u64, bool, Option<String>, Option<String>);
@@ -171,8 +172,18 @@ fn batch_fields(batch: sdk::Batch) -> BatchFields {
     let created = batch.created.into_iter().map(|(id, name)| (id.0, name)).collect();
     let deleted = batch.deleted.into_iter().map(|id| id.0).collect();
     let schemas = batch.schemas.iter().map(|(id, schema)| (id.0, schema_fields(schema))).collect();
-    let sdk::Batch { version, commit_time, may_be_partial, is_unfinished, .. } = batch;
-    (version.0, commit_time.0, records, may_be_partial, created, deleted, is_unfinished, schemas)
+    let sdk::Batch { version, commit_time, may_be_partial, is_unfinished, reset, .. } = batch;
+    (
+        version.0,
+        commit_time.0,
+        records,
+        may_be_partial,
+        created,
+        deleted,
+        is_unfinished,
+        schemas,
+        reset,
+    )
 }
 
 pub(crate) fn schema_fields(schema: &sdk::Schema) -> SchemaFields {

@@ -233,13 +233,14 @@ impl Database {
         start: Start,
         prefix: Option<String>,
         watermarks: Option<Timeout>,
-        choices: (u64, bool, bool),
+        choices: (u64, bool, bool, bool),
     ) -> Result<Call> {
-        let (skip_deleted_through, continues, annotate) = choices;
+        let (skip_deleted_through, continues, annotate, resets) = choices;
         let options = SubscribeOptions::new()
             .start(start.into())
             .skip_deleted_through(Version(skip_deleted_through));
         let options = if annotate { options.annotate() } else { options };
+        let options = if resets { options.deliver_resets() } else { options };
         let options = if continues { options.continue_after_deletions() } else { options };
         let options = prefix.into_iter().fold(options, SubscribeOptions::prefix);
         let options = watermarks

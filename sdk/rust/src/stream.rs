@@ -2,6 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use common::catalog::{Catalog, Kind, is_under_prefix};
@@ -25,6 +26,12 @@ pub struct Stream {
     /// Whether a deleted stream may have had its name.
     pub(crate) may_be_successor: bool,
     database: Weak<Shared>,
+}
+
+/// What a deleted stream was.
+pub(crate) struct Deleted {
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
 }
 
 /// When a stream's records are deleted. Records that a consumer has not checkpointed always stay.
@@ -110,6 +117,12 @@ impl Stream {
     }
 }
 
+impl Deleted {
+    pub(crate) fn find(catalog: &Catalog, id: StreamId) -> Option<Self> {
+        Some(Self { name: catalog.deleted_name(id)?.to_owned(), kind: catalog.deleted_kind(id)? })
+    }
+}
+
 impl Database {
     /// Opens a stream, or creates it. Fails with [`Code::WrongKind`] for a table.
     pub async fn stream(&self, name: &str) -> Result<Stream> {
@@ -148,14 +161,21 @@ impl Database {
         prefix: &str,
         version: Version,
     ) -> Result<Vec<(String, StreamId)>> {
+        let found = self.deleted_under(prefix, version).await?;
+        Ok(found.into_iter().map(|(id, deleted)| (deleted.name, id)).collect())
+    }
+
+    /// As [`Database::deleted_after`].
+    pub(crate) async fn deleted_under(
+        &self,
+        prefix: &str,
+        version: Version,
+    ) -> Result<BTreeMap<StreamId, Deleted>> {
         let catalog =
             self.look_up(vec![Selector::DeletedAfter(prefix.to_owned(), version)]).await?;
-        let matching = catalog.deleted_with_prefix(prefix).filter(|(name, id)| {
-            is_under_prefix(name, catalog.deleted_kind(*id).unwrap_or_default(), prefix)
-        });
-        let mut found = Vec::from_iter(matching.map(|(name, id)| (name.to_owned(), id)));
-        found.sort_unstable_by_key(|(_, id)| *id);
-        Ok(found)
+        let all = catalog.deleted_with_prefix(prefix);
+        let all = all.filter_map(|(_, id)| Some((id, Deleted::find(&catalog, id)?)));
+        Ok(all.filter(|(_, of)| is_under_prefix(&of.name, of.kind, prefix)).collect())
     }
 
     /// Appends one event, exactly once. For several, use [`Transaction::append`](crate::Transaction::append).

@@ -12,6 +12,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use cli_support::stream_argument::StreamArgument;
 use cli_support::{escape, units};
+use client::internal::check_tables_not_replaced;
 use client::{Client, Delivered, PullFrom};
 use common::internal::Selector;
 use common::message::StreamState;
@@ -172,9 +173,8 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
                 if shortage.is_none() {
                     check_committed(&client, Version(from)).await?;
                 }
-                // With several streams, the version may come from another one.
-                if shortage.is_none() && streams.len() == 1 {
-                    client.handle().check_not_replaced(streams.clone(), Version(from)).await?;
+                if shortage.is_none() {
+                    check_not_replaced(&client, &names, Version(from)).await?;
                 }
                 (None, vec![(Version(from), streams)])
             }
@@ -260,6 +260,24 @@ async fn check_committed(client: &Client, from: Version) -> Result<()> {
         from.0
     );
     Err(common::Refusal::new(common::Code::FutureVersion, detail).into())
+}
+
+/// With several streams, the version may come from another one, which is no risk only for plain streams.
+/// Whoever gives a table's id knows which table it is.
+async fn check_not_replaced(
+    client: &Client,
+    names: &BTreeMap<StreamId, &str>,
+    from: Version,
+) -> Result<()> {
+    if names.len() == 1 {
+        return Ok(client
+            .handle()
+            .check_not_replaced(names.keys().copied().collect(), from)
+            .await?);
+    }
+    let named = names.iter().filter(|(id, name)| id.to_string() != **name);
+    let named = Vec::from_iter(named.map(|(id, _)| *id));
+    Ok(check_tables_not_replaced(client.handle(), &named, from).await?)
 }
 
 /// Refuses streams that cannot be read from their oldest record.

@@ -9,8 +9,9 @@ use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
+use client::internal::Rollback;
 use client::{CursorStart, NewCursor, Transaction};
-use common::catalog::PREFIX_STREAMS;
+use common::catalog::{Kind, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::Place;
 use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Policy};
@@ -435,8 +436,16 @@ impl PullCursor {
         name: &str,
     ) -> Result<(Self, Version)> {
         let session = client.handle();
-        if let Some(store) =
-            session.look_up(vec![Selector::snapshot_of(stream)]).await?.snapshot_stream(stream)
+        let catalog =
+            session.look_up(vec![Selector::Id(stream), Selector::snapshot_of(stream)]).await?;
+        if let (Some(Kind::Table), Some(table)) = (catalog.kind(stream), catalog.name(stream))
+            && let Some(rollback) = Rollback::find(session).await?
+            && let Some(cursor) = session.retention(stream).await?.cursors.get(name)
+            && rollback.has_restored(cursor)
+        {
+            return Err(rollback.refusal(name, table).into());
+        }
+        if let Some(store) = catalog.snapshot_stream(stream)
             && session.retention(store).await?.cursors.contains_key(name)
         {
             let detail =

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use client::internal::last_cursors_catalog;
-use common::catalog::{Catalog, DELETIONS_MAX, LastCursor};
+use common::catalog::{Catalog, DELETIONS_MAX, Kind, LastCursor};
 use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 use common::{StreamId, Version};
 
@@ -16,7 +16,8 @@ use crate::context::Context;
 const RECORDED_MAX: usize = LOOKUP_STREAMS_MAX / 2;
 
 /// Records each cursor on `deleted` that has unread records. For a consumer without a main cursor, it also
-/// records one for a position at which that has no live cursor.
+/// records one for a position at which that has no live cursor. A consumer that lists a table may keep its
+/// rows, so that cursor is always recorded (I42).
 pub(crate) async fn record(cx: Context<'_>, deleted: &BTreeSet<StreamId>) -> Result<()> {
     let deleted = deleted.clone();
     let select = move |ledger: &LedgerReplica| {
@@ -42,14 +43,18 @@ pub(crate) async fn record(cx: Context<'_>, deleted: &BTreeSet<StreamId>) -> Res
         let states = cx.describe_streams(Vec::from_iter(streams)).await?;
         let ends = BTreeMap::from_iter(states.iter().map(|of| (of.stream, of.last_version)));
         let needed = cursors.iter().filter(|(name, cursor)| {
-            let is_new = match subscriptions.get(&(cursor.stream, (*name).into())) {
+            let subscription = subscriptions.get(&(cursor.stream, (*name).into()));
+            let may_keep_rows = catalog.deleted_kind(cursor.stream) == Some(Kind::Table)
+                && ends[&cursor.stream] > Version::ZERO
+                && subscription.is_none_or(|id| !id.has_prefix);
+            let is_new = match subscription {
                 // It supersedes the record of an earlier stream with this name, whose loss was accepted.
                 Some(id) => !id.has_prefix && recorded.contains(name),
                 None => {
                     cursor.checkpoint > Version::ZERO && positions.insert((name, cursor.checkpoint))
                 }
             };
-            is_new || cursor.checkpoint < ends[&cursor.stream]
+            is_new || may_keep_rows || cursor.checkpoint < ends[&cursor.stream]
         });
         let create = needed.map(|(name, cursor)| cx.session.ensure_internal(cursor.name(name)));
         futures_util::future::try_join_all(create).await?;
@@ -98,7 +103,7 @@ fn the_oldest_records_of_the_consumer_with_the_most_become_a_summary() {
     let records =
         ["1.1.1/a", "2.5.6/b", "3.1.1/c/d", "4.7.8/b", "5.9.9/b", &format!("{any}.6.7/b")];
     for (id, record) in (16..).zip(records) {
-        let (name, kind) = (format!("__last_cursor/{record}"), common::catalog::Kind::Internal);
+        let (name, kind) = (format!("__last_cursor/{record}"), Kind::Internal);
         catalog.apply(&catalog.creation_of_kind(&name, StreamId(id), kind)).unwrap();
     }
     let summary = |numbers, ids: &[u64]| {

@@ -14,7 +14,7 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 20] = [
+const TABLE_COUNTS: [&str; 23] = [
     "api.commits",
     "api.offsets_held",
     "api.offsets_taken",
@@ -22,6 +22,9 @@ const TABLE_COUNTS: [&str; 20] = [
     "api.refusals",
     "tables.adds",
     "tables.definition_changes",
+    "tables.replacements_and_new_keys",
+    "tables.resets",
+    "tables.tombstones",
     "tables.engine_errors",
     "tables.engines_resumed",
     "tables.expired_leases",

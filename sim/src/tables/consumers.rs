@@ -23,6 +23,7 @@ pub(super) struct Stored {
     copied: Cell<Version>,
     copy_checkpoint: Cell<Version>,
     pub(super) projection: super::orders::Projection,
+    pub(super) reloaded: super::resets::Replica,
     pub(super) files: super::served::Files,
 }
 

@@ -15,6 +15,7 @@ mod gateway;
 mod history;
 mod leases;
 mod orders;
+mod resets;
 mod retention;
 mod served;
 mod typed;
@@ -157,10 +158,15 @@ impl Application {
                 self.repeat(async || self.if_supported(self.append_event(&open).await)),
                 self.repeat(async || self.if_supported(self.renew_lease(&open.db).await)),
             ));
-            join4(transactions, orders, sequence, others).await;
+            let reloads = Box::pin(join(
+                self.repeat(async || self.change_reloaded_table(&open.db).await),
+                self.repeat(async || self.follow_reloaded_table(&open.db).await),
+            ));
+            join5(transactions, orders, sequence, others, reloads).await;
             self.wait_for_writers().await;
             self.retrying(async || self.check(&open).await).await;
             self.retrying(async || self.check_orders(&open.db).await).await;
+            self.retrying(async || Box::pin(self.check_tombstones(&open.db)).await).await;
             self.reach(Phase::Checked);
         };
         let consume = self.retrying(async || self.consume(&open).await);

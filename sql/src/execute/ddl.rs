@@ -68,23 +68,21 @@ pub(super) async fn run(
     }
 }
 
-/// A typed table keeps its key, so the rows move to a new one of the same name.
+/// Truncates the table, and writes its rows again under their new keys.
 async fn add_key(
     cx: Context<'_>,
     tables: &mut Workspace,
     name: &str,
     key: &[String],
 ) -> Result<()> {
-    let old = tables.open_to_write(cx.names(), name).await?.clone();
+    let new = tables.open_to_write(cx.names(), name).await?;
+    let old = new.clone();
     if !old.definition.has_row_id() {
         fail!("42P16", "multiple primary keys for table \"{name}\" are not allowed");
     }
-    tables.remove(name);
-    let new = tables.create(Definition::declare(
-        name,
-        old.definition.schema.columns[1..].into(),
-        key.into(),
-    )?);
+    let columns = old.definition.schema.columns[1..].into();
+    new.definition = Definition::declare(name, columns, key.into())?.into();
+    new.truncate();
     let scan = old.scan(cx.tx, Selection::all(), false, usize::MAX, |row| {
         let row = &row[1..];
         new.definition.check_not_null(row)?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use immutable_chunkmap::map::Map;
-use millrace_client::{Bytes, Range, Transaction};
+use millrace_client::{Bytes, Code, Range, Table, Transaction};
 
 use super::catalog::Entry;
 use super::json::{decode_row, encode_key, encode_row};
@@ -213,15 +213,20 @@ impl Relation {
     pub(super) async fn apply(&self, tx: &Transaction) -> Result<()> {
         let Definition { name, schema, .. } = &*self.definition;
         let table = match &self.stored {
-            Some(entry) => &entry.table,
             None => &Box::pin(tx.create_table(name, schema)).await?,
+            Some(entry) if entry.definition.schema.key != schema.key => {
+                &Box::pin(self.change_key(tx, &entry.table)).await?
+            }
+            Some(Entry { table, .. }) => {
+                if self.is_altered() {
+                    Box::pin(tx.set_schema(table, schema)).await?;
+                }
+                if self.is_truncated {
+                    tx.truncate(table)?;
+                }
+                table
+            }
         };
-        if self.is_altered() {
-            Box::pin(tx.set_schema(table, schema)).await?;
-        }
-        if self.is_truncated && self.stored.is_some() {
-            tx.truncate(table)?;
-        }
         for (key, json) in &self.writes {
             match json {
                 Some(json) => tx.put(table, encode_key(&self.definition, key), json)?,
@@ -229,6 +234,16 @@ impl Relation {
             }
         }
         Ok(())
+    }
+
+    /// Below feature level 5, a table keeps its key, so another takes its name.
+    async fn change_key(&self, tx: &Transaction, table: &Table) -> Result<Table> {
+        let Definition { name, schema, .. } = &*self.definition;
+        match tx.change_key(table, schema).await {
+            Err(error) if error.code() == Code::Unsupported => tx.delete_table(table).await?,
+            changed => return Ok(changed?),
+        }
+        Ok(tx.create_table(name, schema).await?)
     }
 
     fn count_written(&mut self, bytes: usize) -> Result<()> {

@@ -7,6 +7,7 @@ mod exactly_once;
 mod given_up;
 mod offsets;
 mod protocols;
+pub(crate) mod resets;
 mod restarts;
 mod retention;
 mod tables;

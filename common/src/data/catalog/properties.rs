@@ -3,7 +3,7 @@
 //! A creation or a later record changes them with the header `millrace.properties.1`, a [`PropertyChange`] in
 //! JSON. It also tells the state before it, so a reader can derive that of any version from the latest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,15 @@ impl PropertyChange {
     pub fn first(schema: Schema, writer: Option<&str>) -> Self {
         let schema = Some(Schema { revision: 1, ..schema }.into());
         Self { schema, previous: None, writer: writer.map(|name| (name.to_owned(), true)) }
+    }
+
+    /// Whether it gives a typed table another key, which takes a truncate in the same commit.
+    #[must_use]
+    pub fn changes_key(&self) -> bool {
+        self.schema
+            .as_ref()
+            .zip(self.previous.as_ref())
+            .is_some_and(|(new, old)| old.is_typed && old.source.is_none() && new.key != old.key)
     }
 
     pub(super) fn from_record(record: &Record) -> Result<Option<Self>, Refusal> {
@@ -108,13 +117,10 @@ impl Catalog {
             let (revision, is_typed) =
                 previous.as_ref().map_or((0, false), |of| (of.revision, of.is_typed));
             let mut schema = Schema { revision, is_typed, ..schema.clone() };
-            // A typed stream's columns keep their places.
-            for (new, old) in schema
-                .columns
-                .iter_mut()
-                .zip(previous.iter().filter(|_| is_typed).flat_map(|of| &of.columns))
-            {
-                new.sql = new.sql.take().or_else(|| old.sql.clone());
+            let old_columns = previous.iter().filter(|_| is_typed).flat_map(|of| &of.columns);
+            let old_sql = BTreeMap::from_iter(old_columns.map(|of| (&of.name, &of.sql)));
+            for new in schema.columns.iter_mut().filter(|new| new.sql.is_none()) {
+                new.sql = old_sql.get(&new.name).and_then(|sql| (*sql).clone());
             }
             if previous.as_deref() != Some(&schema) {
                 change.schema = Some(Schema { revision: revision + 1, ..schema }.into());
@@ -135,6 +141,23 @@ impl Catalog {
 
     /// Checks that the entry's change of properties may be committed next.
     pub fn check_properties(&self, entry: &Entry) -> Result<(), Refusal> {
+        self.check_change(entry, Schema::check_extends)
+    }
+
+    /// Like [`Catalog::check_properties`], for a table that the commit truncates first.
+    pub fn check_key_change(&self, entry: &Entry) -> Result<(), Refusal> {
+        self.check_change(entry, |new, old| match new.key.is_empty() || old.key.is_empty() {
+            true => Err(mismatch("a table needs a key, and a stream has none")),
+            false => Ok(()),
+        })
+    }
+
+    /// `check_declared` compares the new and the old schema of a typed stream without a source.
+    fn check_change(
+        &self,
+        entry: &Entry,
+        check_declared: fn(&Schema, &Schema) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let Some(change) = &entry.properties else { return Ok(()) };
         let Some(Properties { writers, .. }) = change.apply(self.properties(entry.stream)) else {
             return Err(mismatch("only a stream with a schema can be unfinished"));
@@ -162,7 +185,7 @@ impl Catalog {
             Some(old) if !new.is_typed || new.source != old.source => {
                 Err(mismatch("a typed stream stays typed, and keeps its source"))
             }
-            Some(old) if old.source.is_none() => new.check_extends(old),
+            Some(old) if old.source.is_none() => check_declared(new, old),
             Some(old) if self.key_schema(entry.stream).is_some() => new.check_stores_keys_like(old),
             Some(_) => Ok(()),
         }

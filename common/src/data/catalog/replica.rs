@@ -80,6 +80,14 @@ impl CatalogReplica {
         self.deleted_at.get(&stream).copied()
     }
 
+    /// The version that deleted a table whose name another stream has now.
+    #[must_use]
+    pub fn replaced_at(&self, table: StreamId) -> Option<Version> {
+        let name =
+            self.deleted_name(table).filter(|_| self.deleted_kind(table) == Some(Kind::Table))?;
+        self.find(name).and(self.deleted_at(table))
+    }
+
     /// The stream that had `name` at `version`, given that one had.
     #[must_use]
     pub fn find_at(&self, name: &str, version: Version) -> Option<StreamId> {

@@ -74,7 +74,12 @@ impl Gateway {
             Some((start, _)) => (epochs.at(*start), self.first_offset_after(range, *start).await?),
             None => (leader_epoch, range.end),
         };
-        Ok(message!(EpochEndOffset { leader_epoch, end_offset: range.offsets.position(end) }))
+        // A client that saw the truncation would go back by itself, and keep the lost rows.
+        let end_offset = match self.store.state().may_have_lost_rows(range.state.stream) {
+            true => range.offsets.record(end),
+            false => range.offsets.position(end),
+        };
+        Ok(message!(EpochEndOffset { leader_epoch, end_offset }))
     }
 
     /// The offset of the first record after `version`, or the partition's end.

@@ -16,7 +16,9 @@ mod isolated;
 mod list_offsets;
 mod part;
 mod ranges;
+mod resets;
 mod session;
+mod tombstones;
 
 use core::cell::{Cell, OnceCell};
 use core::pin::pin;
@@ -39,6 +41,7 @@ pub(crate) use self::list_offsets::ChunkTimes;
 use self::part::Part;
 pub(crate) use self::ranges::{Range, Ranges};
 pub(crate) use self::session::{SESSIONS_BYTES_MAX, Session};
+pub(crate) use self::tombstones::Truncates;
 use crate::error::{Failure, Kafka, Result};
 use crate::records::Codec;
 use crate::state::READ_TIMEOUT;
@@ -67,6 +70,8 @@ pub(crate) struct Fetcher {
     reading_ahead: Cell<Option<oneshot::Receiver<()>>>,
     /// Unset until a fetch has several partitions: a consumer of only one may as well wait for it.
     isolated: OnceCell<Rc<Isolated>>,
+    /// It has asked for an offset from before a reset.
+    was_refused: Cell<bool>,
 }
 
 impl Gateway {
@@ -186,6 +191,10 @@ impl Gateway {
         if let Some(reading) = fetcher.reading_ahead.take() {
             let _done = reading.await;
         }
+        if ranges.iter().flatten().any(|(range, _)| self.store.state().is_table(range.state.stream))
+        {
+            self.note_table_reader().await;
+        }
         let state = self.store.state();
         let epochs = Epochs::of(&state);
         let parts = all().zip(ranges).map(|((topic, partition), range)| {
@@ -195,6 +204,12 @@ impl Gateway {
             }
             let (range, timestamps) = range?;
             epochs.check(partition.current_leader_epoch)?;
+            state.check_not_reset(&range, partition.fetch_offset).inspect_err(|failure| {
+                // A Fetch response has no room for a message, and some clients retry at once.
+                if !fetcher.was_refused.replace(true) {
+                    tracing::warn!(code = "kafka_table_reset", "{failure}");
+                }
+            })?;
             let (stream, offset) = (range.state.stream, range.locate(partition.fetch_offset)?);
             if offset < range.start {
                 return Err(Kafka::OffsetOutOfRange.into());
@@ -370,6 +385,11 @@ impl Gateway {
 
 impl Fetcher {
     pub(crate) const fn new(id: u64) -> Self {
-        Self { id, reading_ahead: Cell::new(None), isolated: OnceCell::new() }
+        Self {
+            id,
+            reading_ahead: Cell::new(None),
+            isolated: OnceCell::new(),
+            was_refused: Cell::new(false),
+        }
     }
 }

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use common::Offset;
 use common::schema::key;
+use common::table::is_truncate;
 use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::cursor::Cursor;
 use super::{Encoding, Epochs, Range};
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Kafka, Result};
 use crate::records::{BatchWriter, Codec, FetchedBatch, codec_of};
 use crate::{Gateway, message};
 
@@ -193,7 +194,15 @@ impl Part {
         }
         let stream = self.range.state.stream;
         let is_typed = gateway.store.state().catalog.key_schema(stream).is_some();
+        let (is_table, mut is_held) = (gateway.store.state().is_table(stream), false);
         let drained = self.cursor.drain_until(until, |offset, run, record| {
+            if is_table
+                && is_truncate(record)
+                && !gateway.truncates.has_tombstones(&self.range, offset)
+            {
+                is_held = true;
+                return false;
+            }
             self.writer.set_leader_epoch(self.epochs.at(run.position.version));
             if self.encoding.shows_versions {
                 self.writer.set_commit_version(run.position.version);
@@ -205,7 +214,9 @@ impl Part {
             record.key = shown.as_deref().unwrap_or(record.key);
             self.writer.push(offset, run.commit_time, &record, limit)
         });
-        self.failure = self.failure.take().or(drained.err());
+        let held = is_held
+            .then(|| Failure::new(Kafka::NotLeaderOrFollower, "a truncate lacks tombstones"));
+        self.failure = self.failure.take().or(drained.err()).or(held);
     }
 
     /// Compresses the writer's batches.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::GatewayBug;
+use common::{GatewayBug, StreamId};
 use kafka_protocol::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
@@ -17,7 +17,8 @@ use super::membership::Outcome;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, loading_status};
 use crate::fetch::Epochs;
-use crate::state::State;
+use crate::state::rows::OffsetRow;
+use crate::state::{State, Stored};
 use crate::wire::string;
 use crate::{Gateway, message};
 
@@ -28,17 +29,24 @@ impl Gateway {
         version: i16,
         guard: &Guard,
     ) -> Result<OffsetFetchResponse, Close> {
-        let (refreshed, state) = (self.store.refresh().await, self.store.state());
+        let names = request.groups.iter().map(|of| &of.group_id).chain([&request.group_id]);
+        let names = Vec::from_iter(names.map(|name| name.as_str()));
+        let successors = async {
+            self.store.refresh().await?;
+            self.successors(&names).await
+        };
+        let (successors, state) = (successors.await, self.store.state());
         let requires_stable = request.require_stable && !self.has_bug(GatewayBug::UnstableOffset);
         let fetch = |group: OffsetFetchRequestGroup| {
-            let checked = refreshed.clone().and_then(|()| Ok(check_member(&state, &group)?));
+            let checked = successors.clone().and_then(|_| Ok(check_member(&state, &group)?));
             let error_code = guard
                 .denial(Permission::DescribeGroup(&group.group_id))
                 .unwrap_or(loading_status(&checked));
             // Version 1 has an error code only for each partition.
             let has_topics = error_code == 0 || (version < 8 && group.topics.is_some());
             let topics = if has_topics {
-                offsets(&state, guard, &group, requires_stable, error_code)
+                let stored = stored_offsets(&state, &group.group_id, successors.iter().flatten());
+                offsets(&state, guard, (&group, &stored), requires_stable, error_code)
             } else {
                 Vec::new()
             };
@@ -73,14 +81,29 @@ fn check_member(state: &State, request: &OffsetFetchRequestGroup) -> Outcome<()>
     Err(Kafka::StaleMemberEpoch)
 }
 
+/// By the stream that they count for, each with the one that it was committed on.
+type StoredOffsets<'a> = BTreeMap<StreamId, (StreamId, &'a Stored<OffsetRow>)>;
+
+/// `successors` are in the order of their deleted tables, so the newest offset counts.
+fn stored_offsets<'a, 'b>(
+    state: &'a State,
+    group: &str,
+    successors: impl Iterator<Item = (&'b StreamId, &'b StreamId)>,
+) -> StoredOffsets<'a> {
+    let own = StoredOffsets::from_iter(state.offsets_of(group).map(|of| (of.0, of)));
+    let mut all =
+        StoredOffsets::from_iter(successors.filter_map(|(old, new)| Some((*new, *own.get(old)?))));
+    all.extend(own);
+    all
+}
+
 fn offsets(
     state: &State,
     guard: &Guard,
-    request: &OffsetFetchRequestGroup,
+    (request, offsets): (&OffsetFetchRequestGroup, &StoredOffsets<'_>),
     requires_stable: bool,
     group_code: i16,
 ) -> Vec<OffsetFetchResponseTopics> {
-    let offsets = BTreeMap::from_iter(state.offsets_of(&request.group_id));
     let pending = state
         .unfinished_transactions()
         .take_while(|_| requires_stable)
@@ -93,12 +116,18 @@ fn offsets(
         if unstable.contains(&stream.0) {
             return Err(Kafka::UnstableOffsetCommit.code());
         }
-        let stored = offsets.get(&stream).ok_or(0_i16)?;
-        // A consumer would wait forever for a higher epoch, which was copied from another cluster.
-        let epoch = stored.row.leader_epoch;
+        let (committed_on, stored) = *offsets.get(&stream).ok_or(0_i16)?;
+        let refused = match committed_on == stream {
+            true => state.lost_offset(stream, stored),
+            false => Some(stored.row.offset),
+        };
+        // A consumer would wait forever for a higher epoch, which was copied from another cluster. With the
+        // epoch of a refused offset, it would move to a valid one by itself.
+        let epoch =
+            Some(stored.row.leader_epoch).filter(|of| *of <= current_epoch && refused.is_none());
         Ok(message!(Fetched {
-            committed_offset: state.resume_offset(stream, stored),
-            committed_leader_epoch: if epoch > current_epoch { -1 } else { epoch },
+            committed_offset: refused.unwrap_or_else(|| state.resume_offset(stream, stored)),
+            committed_leader_epoch: epoch.unwrap_or(-1),
             metadata: StrBytes::from_utf8(stored.row.metadata.clone()).ok()
         }))
     };

@@ -114,8 +114,14 @@ impl Gateway {
 
     pub(crate) async fn offset_delete(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
         let name = request.group_id.to_string();
+        let successors = async {
+            self.store.refresh().await?;
+            self.successors(&[&name]).await
+        };
+        let successors = successors.await;
         let deleted = self.store.transact(|state, changes| {
             check_name(&name)?;
+            let successors = successors.as_ref().map_err(Clone::clone)?;
             let group = &state.groups.get(&name).ok_or(Kafka::GroupIdNotFound)?.row;
             let subscribed = subscriptions(state, &name, group).ok_or(Kafka::NonEmptyGroup)?;
             changes.priority = Priority::Administration;
@@ -127,11 +133,9 @@ impl Gateway {
                 if subscribed.contains(topic) {
                     return Err(Kafka::GroupSubscribedToTopic.into());
                 }
-                if stored.remove(&stream) {
-                    changes.delete::<OffsetRow>(&(name.clone(), stream.0))
-                } else {
-                    Ok(())
-                }
+                let former = successors.iter().filter(|(_, new)| **new == stream).map(|of| *of.0);
+                let mut all = former.chain([stream]).filter(|id| stored.remove(id));
+                all.try_for_each(|id| changes.delete::<OffsetRow>(&(name.clone(), id.0)))
             };
             let topics = request.topics.iter().map(|topic| {
                 let partitions = topic.partitions.iter().map(|of| {

@@ -26,10 +26,33 @@ impl Gateway {
         let is_deleted = |state: &State, stream: u64| !state.catalog.contains(StreamId(stream));
         self.delete_rows(|state| &state.topics, |state, key, _| is_deleted(state, *key)).await?;
         self.delete_rows(|state| &state.starts, |state, key, _| is_deleted(state, *key)).await?;
-        self.delete_rows(|state| &state.offsets, |state, key, _| is_deleted(state, key.1)).await?;
+        self.expire_offsets(ages).await?;
         self.delete_rows(|state| &state.codecs, |state, key, _| is_deleted(state, *key)).await?;
         self.expire_producers(ages).await?;
         self.expire_groups(ages).await
+    }
+
+    /// An offset on a deleted table stays as long as an idle group would, in case the table is replaced.
+    async fn expire_offsets(&self, ages: &VersionAges) -> Result<()> {
+        let streams =
+            |state: &State| BTreeSet::from_iter(state.offsets.keys().map(|key| StreamId(key.1)));
+        let mut deleted = streams(&self.store.state());
+        // The groups of an earlier release may be stopped.
+        if deleted.iter().any(|stream| self.store.state().is_table(*stream)) {
+            self.note_table_reader().await;
+        }
+        deleted.retain(|stream| !self.store.state().catalog.contains(*stream));
+        let tables = self.deleted_tables(deleted.clone()).await?;
+        let expired = ages.older_than(GROUP_RETENTION);
+        self.delete_rows(
+            |state| &state.offsets,
+            |_, (_, stream), stored| {
+                let stream = StreamId(*stream);
+                deleted.contains(&stream)
+                    && (!tables.contains_key(&stream) || stored.position.version <= expired)
+            },
+        )
+        .await
     }
 
     async fn expire_producers(&self, ages: &VersionAges) -> Result<()> {

@@ -53,6 +53,7 @@ impl Gateway {
             self.runtime.sleep(self.config.tick * PASS_TICKS).await;
             self.cursors.expire(self.runtime.now());
             self.ranges.forget_deleted();
+            self.truncates.forget_deleted();
             self.observe_age(&mut ages);
             if pass % SCAN_PASSES == 0 && self.brokers().controller() == self.config.broker_id {
                 let results = [

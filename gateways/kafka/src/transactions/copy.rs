@@ -5,7 +5,10 @@
 
 use core::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use common::record::borrowed_records;
+use common::schema::Schema;
 use common::{GatewayBug, StreamId, Version};
 
 use super::end::Epoch;
@@ -80,7 +83,10 @@ impl Gateway {
                 return Ok(Some(row.status));
             }
             changes.allow_growth();
-            if row.status == Status::Ongoing && row.has_deleted_partition(state) {
+            let is_void = |(stream, records): &(_, bytes::Bytes)| !takes(state, *stream, records);
+            if row.status == Status::Ongoing
+                && (row.has_deleted_partition(state) || part.batches.iter().any(is_void))
+            {
                 // The write conflicts with an attempt that has not seen the deletion.
                 return changes.put_transaction(state, id, &row).map(|()| None);
             }
@@ -91,7 +97,10 @@ impl Gateway {
         });
         let (status, committed) = copied.await?;
         let Some(status) = status else {
-            return fail(Kafka::TransactionAbortable, "a topic of the transaction was deleted");
+            return fail(
+                Kafka::TransactionAbortable,
+                "a topic of the transaction was deleted, or has a new key",
+            );
         };
         if let Some(committed) = committed.filter(|_| status == Status::Committing) {
             self.store.reach(committed.position.version).await?;
@@ -109,7 +118,7 @@ impl Gateway {
         part: &Part,
     ) -> Result<TransactionRow> {
         for (stream, records) in
-            part.batches.iter().filter(|(stream, _)| state.catalog.contains(*stream))
+            part.batches.iter().filter(|(id, records)| takes(state, *id, records))
         {
             changes.append(*stream, records.clone());
         }
@@ -129,6 +138,14 @@ impl Gateway {
         }
         Ok(row.closed(Status::Committed))
     }
+}
+
+/// Whether the stream exists, and has the key for which the records were staged.
+fn takes(state: &State, stream: StreamId, records: &[u8]) -> bool {
+    let first = || borrowed_records(records).flatten().next();
+    let fits =
+        |schema: &Arc<Schema>| first().is_none_or(|first| schema.check_record(&first).is_ok());
+    state.catalog.contains(stream) && state.catalog.key_schema(stream).is_none_or(fits)
 }
 
 impl Copies {

@@ -287,6 +287,11 @@ impl Peers {
         self.connections.get(&id)
     }
 
+    /// `None` unless a connected client has this endpoint.
+    pub(super) fn client_protocol(&self, of: Endpoint) -> Option<u16> {
+        self.get(self.find(of)?).filter(|known| known.is_client).map(|known| known.protocol)
+    }
+
     pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Known> {
         self.connections.get_mut(&id)
     }

@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 _Record: TypeAlias = tuple[int, int, int, int, bytes, bytes, int | None, list[tuple[bytes, bytes]]]
 _Schema: TypeAlias = tuple[list[tuple[str, str, bool]], list[str], int, bool, str | None, str | None]
 _Batch: TypeAlias = tuple[
-    int, int, list[_Record], bool, list[tuple[int, str]], list[int], bool, list[tuple[int, _Schema]]
+    int, int, list[_Record], bool, list[tuple[int, str]], list[int], bool, list[tuple[int, _Schema]], list[str]
 ]
 _Bounds: TypeAlias = tuple[Data | None, ...]
 _Options: TypeAlias = tuple[float | None, bytes | None]
@@ -110,7 +110,7 @@ class Database:
         start: _Start,
         prefix: str | None,
         watermarks: float | None,
-        choices: tuple[int, bool, bool],
+        choices: tuple[int, bool, bool, bool],
     ) -> Call[tuple[Reader, Checkpointer, list[Stream], int, list[int]]]: ...
     def unsubscribe(self, consumer: str, streams: list[_Source]) -> Call[object]: ...
     def wait_applied(self, consumer: str, streams: list[_Source], version: int) -> Call[object]: ...

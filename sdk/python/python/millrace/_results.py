@@ -78,6 +78,8 @@ class Batch:
     """With `annotate`: a stream is in the middle of a source transaction or snapshot of several commits."""
     schemas: dict[str, Schema] = field(default_factory=dict)
     """With `annotate`: all schemas in the first batch, and then the new ones."""
+    reset: tuple[str, ...] = ()
+    """With `deliver_resets`: the tables whose rows to discard, before applying `records`."""
 
     @property
     def commit_time(self) -> datetime:
@@ -119,12 +121,12 @@ class Decoder:
         self._names = {stream.id: stream.name for stream in streams}
 
     def __call__(self, fields: _native._Batch) -> Batch:
-        version, commit_time_us, rows, may_be_partial, created, deleted, is_unfinished, described = fields
+        version, time_us, rows, is_partial, created, deleted, is_unfinished, described, reset = fields
         self._names.update(created)
         records = self.records(rows)
         schemas = {self._names[stream]: decode_schema(schema) for stream, schema in described}
         new, gone = tuple(name for _, name in created), tuple(self._names.pop(stream) for stream in deleted)
-        return Batch(version, commit_time_us, records, may_be_partial, new, gone, is_unfinished, schemas)
+        return Batch(version, time_us, records, is_partial, new, gone, is_unfinished, schemas, tuple(reset))
 
     def records(self, rows: list[_native._Record]) -> list[Record]:
         return [

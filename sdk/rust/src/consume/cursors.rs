@@ -17,10 +17,11 @@ use common::catalog::check_name;
 use common::internal::SubscriptionId;
 use futures_util::future::BoxFuture;
 
-pub(super) use self::change::Stored;
+pub(super) use self::change::{AFTER_DELETION, Stored};
 use self::change::{Changed, Target, Write};
 use super::cursor_writes::CursorWrites;
 use super::positions::{Positions, SnapshotCursor};
+use super::reset::OnReset;
 use super::{Batch, OnDeletion};
 use crate::{Code, Database, Result, StreamId, Version, lock};
 
@@ -32,6 +33,7 @@ pub(super) struct Cursors {
     pub(super) db: Database,
     /// With [`OnDeletion::Continue`], a change leaves out the deleted streams.
     pub(super) on_deletion: OnDeletion,
+    pub(super) on_reset: OnReset,
     /// Replaces the main cursor's [tag](common::internal::CursorTags::accepted_through).
     pub(super) accepted_through: Option<Version>,
     /// Set if no cursor may be created.
@@ -63,6 +65,7 @@ impl Cursors {
         Self {
             db: db.clone(),
             on_deletion: OnDeletion::Fail,
+            on_reset: OnReset::Fail,
             accepted_through: None,
             refusal_of_new: None,
             name: String::new(),
@@ -169,10 +172,16 @@ impl Cursors {
         Ok(())
     }
 
-    /// Refuses to resume after `version` in a recreated stream that this consumer has never read.
-    pub(super) async fn check_not_replaced(&self, version: Version) -> Result<()> {
+    /// Refuses to resume after `version` in a recreated stream that this consumer has never read, unless it
+    /// is `exempt`.
+    pub(super) async fn check_not_replaced(
+        &self,
+        version: Version,
+        exempt: &BTreeSet<StreamId>,
+    ) -> Result<()> {
         let stored = self.stored().await?;
         let unread = stored.keys().copied().filter(|id| stored[id].position.is_none());
+        let unread = unread.filter(|id| !exempt.contains(id));
         let (unread, session) = (Vec::from_iter(unread), &self.db.0.session);
         self.db.retrying(|| session.check_not_replaced(unread.clone(), version)).await
     }
@@ -181,6 +190,14 @@ impl Cursors {
     pub(super) fn note_delivered(&self, batch: &Batch) {
         self.add_due(batch.records.iter().map(|record| record.stream), batch.version);
         batch.deleted.iter().for_each(|stream| self.forget(*stream));
+    }
+
+    /// Takes over from the cursors of a subscription that was opened again, after what it had delivered.
+    pub(super) fn succeed(&self, earlier: &Self) {
+        let streams = lock(&self.streams).clone();
+        let due = lock(&earlier.due).clone();
+        lock(&self.due).extend(due.into_iter().filter(|(stream, _)| streams.contains(stream)));
+        earlier.release();
     }
 
     /// Says that the subscription reads no more.

@@ -1,16 +1,18 @@
 //! Refuses to resume a subscription past the unread records of deleted streams. It would miss them, and get
-//! parts of their transactions.
+//! parts of their transactions. Nor may it pass the deletion of a table that another has replaced (I42).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::internal::{DeletedEnd, ends_of_deleted};
 use common::LIFE_VERSIONS_MAX;
-use common::catalog::{Entry, LastCursor};
+use common::catalog::{Catalog, Entry, Kind, LastCursor};
 use common::internal::Selector;
 
 use super::Start;
 use super::cursors::Cursors;
 use super::follower::Starts;
 use super::prefix::{Progress, catalog_entries, last_cursors, lowest_applied};
+use crate::stream::Deleted;
 use crate::{Code, Database, Error, Result, StreamId, Version};
 
 pub(super) async fn check_deleted(
@@ -29,8 +31,8 @@ pub(super) async fn check_deleted(
     let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
     // Nodes up to 0.3.0 can commit a write shortly after the deletion of its stream.
     let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
-    let deleted = db.deleted_after(prefix, after).await?.into_iter();
-    let deleted = BTreeMap::from_iter(deleted.map(|(name, id)| (id, name)));
+    let mut deleted = db.deleted_under(prefix, after).await?;
+    deleted.retain(|_, of| progress.on_reset.checks(of.kind));
     if deleted.is_empty() {
         return Ok(());
     }
@@ -85,16 +87,15 @@ pub(super) async fn check_replaced(
     let selectors = unread.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
     let catalog = db.look_up(selectors).await?;
     let former = unread.iter().flat_map(|id| catalog.predecessors(*id));
-    let names = BTreeMap::from_iter(
-        former.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))),
-    );
+    let names =
+        BTreeMap::from_iter(former.filter_map(|id| Some((id, Deleted::find(&catalog, id)?))));
     let summarized = summarized_checkpoint(&own);
     own.retain(|cursor| names.contains_key(&cursor.stream));
     // To read a later stream of a name, it has accepted the losses in the earlier ones.
     let ascending = BTreeSet::from_iter(own.iter().map(|cursor| cursor.stream));
-    let newest = BTreeMap::from_iter(ascending.into_iter().map(|id| (&names[&id], id)));
-    own.retain(|cursor| newest[&names[&cursor.stream]] == cursor.stream);
-    let unrecorded = names.iter().filter(|(id, name)| newest.get(name) < Some(id));
+    let newest = BTreeMap::from_iter(ascending.into_iter().map(|id| (&names[&id].name, id)));
+    own.retain(|cursor| newest[&names[&cursor.stream].name] == cursor.stream);
+    let unrecorded = names.iter().filter(|(id, of)| newest.get(&of.name) < Some(id));
     let unrecorded = unrecorded.filter_map(|(id, _)| Some((*id, summarized?)));
     let applied = unrecorded.chain(own.iter().map(|of| (of.stream, of.checkpoint))).collect();
     check_read(db, &applied, &names, (skip_through, db.latest_version().await?)).await
@@ -105,20 +106,58 @@ fn summarized_checkpoint(cursors: &[LastCursor]) -> Option<Version> {
     cursors.iter().filter(|cursor| cursor.is_summary()).map(|cursor| cursor.checkpoint).min()
 }
 
-/// Fails if one of the deleted streams had records after its position in `applied`.
+/// Fails if one of the deleted streams [ends](DeletedEnd) after its position in `applied`.
 async fn check_read(
     db: &Database,
     applied: &Starts,
-    deleted: &BTreeMap<StreamId, String>,
+    deleted: &BTreeMap<StreamId, Deleted>,
     (skip_through, latest): (Version, Version),
 ) -> Result<()> {
     let states = db.describe_all(&Vec::from_iter(applied.keys().copied()), latest).await?;
-    let unread = states.iter().filter(|of| of.last_version > skip_through.max(applied[&of.stream]));
-    let Some(newest) = unread.max_by_key(|of| of.last_version) else { return Ok(()) };
-    let detail = format!(
-        "stream {:?} was deleted, and had records after {}. To continue without them, set \
-         skip_deleted_through to {}",
-        deleted[&newest.stream], applied[&newest.stream], newest.last_version.0
-    );
+    let tables = applied.keys().map(|id| &deleted[id]).filter(|of| of.kind == Kind::Table);
+    let names = Vec::from_iter(tables.map(|of| Selector::Name(of.name.clone())));
+    let live = if names.is_empty() { Catalog::default() } else { db.look_up(names).await? };
+    let is_replaced =
+        |id| deleted[&id].kind == Kind::Table && live.find(&deleted[&id].name).is_some();
+    let ends = db.retrying(|| ends_of_deleted(&db.0.session, &states, is_replaced)).await?;
+    let unread = ends.into_iter().filter(|(id, end)| end.version() > skip_through.max(applied[id]));
+    let Some((id, end)) = unread.max_by_key(|(_, end)| end.version()) else { return Ok(()) };
+    let (name, applied) = (&deleted[&id].name, applied[&id]);
+    let problem = match end {
+        DeletedEnd::Record(_) => {
+            format!(
+                "stream {name:?} was deleted, and had records after {applied}. To continue without them,"
+            )
+        }
+        DeletedEnd::Replacement(_) => {
+            format!(
+                "table {name:?} was deleted after {applied}, and created again. Discard its rows, and"
+            )
+        }
+    };
+    let detail = format!("{problem} set skip_deleted_through to {}", end.version().0);
     Err(Error::new(Code::UnknownStream, detail))
+}
+
+/// Drops what is left of a consumer's cursors on the earlier tables with these names, so that it can start
+/// over.
+pub(super) async fn forget_replaced(cursors: &Cursors, tables: &[StreamId]) -> Result<()> {
+    let db = &cursors.db;
+    let own = if tables.is_empty() { Vec::new() } else { last_cursors(cursors).await? };
+    let Some(after) = own.iter().map(|cursor| cursor.checkpoint).min() else { return Ok(()) };
+    let selectors = tables.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
+    let catalog = db.look_up(selectors).await?;
+    let former = tables.iter().flat_map(|id| catalog.predecessors(*id));
+    let former =
+        BTreeSet::from_iter(former.filter(|id| catalog.deleted_kind(*id) == Some(Kind::Table)));
+    Cursors::new(db, cursors.name(), former.iter().copied())?.remove().await?;
+    // Afterwards, because a purge may have recorded them meanwhile.
+    let catalog = db.look_up(vec![Selector::recorded_cursors()]).await?;
+    let recorded =
+        catalog.recorded_cursors(cursors.name()).filter(|of| former.contains(&of.stream));
+    let recorded = Vec::from_iter(recorded.filter_map(|of| catalog.find(&of.name(cursors.name()))));
+    if recorded.is_empty() {
+        return Ok(());
+    }
+    db.retrying(|| db.0.session.delete_internal(recorded.clone())).await
 }

@@ -165,6 +165,9 @@ impl Delivery {
                         new.push((entry.stream, batch.version.minus_saturating(1)));
                     }
                     batch.created.push((entry.stream, name.to_owned()));
+                    if !self.cursors.on_reset.checks(entry.kind) {
+                        batch.reset.push(name.to_owned());
+                    }
                 }
                 if self.annotations.is_some()
                     && entry.properties.is_some()

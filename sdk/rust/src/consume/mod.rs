@@ -13,6 +13,7 @@ mod page;
 mod positions;
 mod prefix;
 mod pull;
+mod reset;
 mod service;
 mod snapshots;
 mod subscribe;
@@ -50,6 +51,9 @@ pub struct Batch {
     /// The streams that this version deletes, in a subscription that
     /// [continues after deletions](SubscribeOptions::continue_after_deletions).
     pub deleted: Vec<StreamId>,
+    /// With [`deliver_resets`](SubscribeOptions::deliver_resets): the names of the tables whose rows to
+    /// discard, before applying `records`. If such a table exists, all its rows follow.
+    pub reset: Vec<String>,
     /// With [`annotate`](SubscribeOptions::annotate): one of the streams is in the middle of a source
     /// transaction or a snapshot that takes several commits. Show no results until a batch without it.
     pub is_unfinished: bool,
@@ -66,6 +70,7 @@ impl Batch {
             may_be_partial: false,
             created: Vec::new(),
             deleted: Vec::new(),
+            reset: Vec::new(),
             is_unfinished: false,
             schemas: Vec::new(),
         }

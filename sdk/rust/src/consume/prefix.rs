@@ -13,6 +13,7 @@ use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
 use super::follower::Starts;
+use super::reset::OnReset;
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
 /// With more cursors left, `unsubscribe` does not check whether all their streams are deleted.
@@ -36,6 +37,7 @@ pub(super) struct Progress {
     pub(super) main: Option<Version>,
     /// See [`covering_positions`].
     pub(super) covered: Starts,
+    pub(super) on_reset: OnReset,
 }
 
 /// The stream that stands for `prefix`. Without one, a subscription keeps the limits of earlier releases.
@@ -88,6 +90,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
             accepted: main.tags.accepted_through,
             last_cursors,
             lowest,
+            on_reset: cursors.on_reset,
             ..Progress::default()
         });
     }
@@ -107,7 +110,8 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
         .or_else(|| lowest_applied(last_cursors.iter().map(|cursor| cursor.checkpoint)));
     let main = checkpoints.min().or(applied);
     last_cursors.retain(|cursor| applied <= Some(cursor.highest));
-    Ok(Progress { applied, last_cursors, lowest: lowest.or(applied), main, ..Progress::default() })
+    let (lowest, on_reset) = (lowest.or(applied), cursors.on_reset);
+    Ok(Progress { applied, last_cursors, lowest, main, on_reset, ..Progress::default() })
 }
 
 /// Drops the main cursor of each prefix of `streams` under which the consumer has no cursor left.

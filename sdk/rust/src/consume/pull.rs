@@ -6,6 +6,7 @@ use core::task::{Context, Poll};
 use std::sync::Mutex;
 
 use client::PullFrom;
+use client::internal::check_tables_not_replaced;
 use common::catalog::Entry;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -50,10 +51,7 @@ impl Database {
     pub async fn pull(&self, streams: &[&Stream], options: PullOptions) -> Result<Pull> {
         let Resolved { mut starts, latest } = resolve(self, streams, options.start).await?;
         self.warn_of_incomplete_topics(streams).await;
-        // With several streams, the version may come from another one.
-        if let (Start::After(version), [stream]) = (options.start, streams) {
-            self.retrying(|| self.0.session.check_not_replaced(vec![stream.id], version)).await?;
-        }
+        self.check_pull_start(streams, options.start.given()).await?;
         if let Some(offset) = options.offset {
             let [stream] = streams else {
                 return Err(Error::new(Code::Malformed, "a pull from an offset reads one stream"));
@@ -88,6 +86,17 @@ impl Database {
             end,
             trimmed_streams,
         ))
+    }
+
+    /// With several streams, the version may come from another one, which is no risk only for plain streams.
+    async fn check_pull_start(&self, streams: &[&Stream], after: Version) -> Result<()> {
+        let session = &self.0.session;
+        if let [stream] = streams {
+            return self.retrying(|| session.check_not_replaced(vec![stream.id], after)).await;
+        }
+        let tables = streams.iter().filter(|of| of.is_table() && of.may_be_successor);
+        let tables = Vec::from_iter(tables.map(|of| of.id));
+        self.retrying(|| check_tables_not_replaced(session, &tables, after)).await
     }
 
     /// The streams that had records at or below their floors.

@@ -5,6 +5,8 @@
 
 use core::time::Duration;
 
+use std::collections::BTreeSet;
+
 use futures_channel::{mpsc, oneshot};
 
 use super::Start;
@@ -60,7 +62,7 @@ impl Database {
         let starts = resolve(self, streams, Start::After(mark)).await?.starts;
         self.warn_of_incomplete_topics(streams).await;
         let cursors = Cursors::new(self, name, starts.keys().copied())?.exclusive();
-        cursors.check_not_replaced(mark).await?;
+        cursors.check_not_replaced(mark, &BTreeSet::new()).await?;
         cursors.open(mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();
         let feed = Feed::new(Follower::new(self, streams, starts), cursors, arrivals);

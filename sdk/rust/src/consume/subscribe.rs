@@ -16,6 +16,7 @@ use super::follower::resolve;
 use super::oldest::{self, Oldest};
 use super::positions::{Positions, SnapshotCursor};
 use super::prefix::{self, Progress};
+use super::reset::{OnReset, Reset, Resumer};
 use super::{OnDeletion, Pull, Start, Subscription};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
@@ -31,16 +32,35 @@ pub struct SubscribeOptions {
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
+    on_reset: OnReset,
     annotates: bool,
     trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
 }
 
-/// What a start after a version does to cursors before that version.
+/// Who opens a subscription. That decides what a start after a version does to the cursors.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum EarlierCursors {
-    Advance,
-    Keep,
+pub(super) enum Opener {
+    /// Moves them to that version.
+    Consumer,
+    /// Moves only the later ones.
+    Reader,
+    /// A running subscription, which has delivered that version. It moves none.
+    Itself,
+}
+
+/// The parts of a subscription.
+pub(super) struct Opened {
+    pub(super) cursors: Cursors,
+    pub(super) streams: Vec<Stream>,
+    pub(super) pull: Pull,
+    /// The version after which the first batch comes.
+    pub(super) after: Version,
+    pub(super) whole_after: Version,
+    pub(super) begins_unfinished: bool,
+    pub(super) reset: Reset,
+    /// See [`Positions::numbers`].
+    numbers: Vec<u64>,
 }
 
 impl Database {
@@ -77,9 +97,13 @@ impl Database {
         streams: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
-        let (subscription, _) = self
-            .open_subscription(Some(consumer), streams, options, EarlierCursors::Advance)
+        let opened = self
+            .open_subscription(Some(consumer), streams, options.clone(), Opener::Consumer)
             .await?;
+        let subscription = match options.on_reset {
+            OnReset::Fail => Subscription::new(opened),
+            OnReset::Deliver => Resumer::start(opened, streams, options),
+        };
         self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await;
         Ok(subscription)
     }
@@ -93,17 +117,24 @@ impl Database {
         streams: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<(Subscription, Vec<u64>)> {
-        self.open_subscription(consumer, streams, options, EarlierCursors::Keep).await
+        let options = SubscribeOptions { on_reset: OnReset::Fail, ..options };
+        let mut opened = self.open_subscription(consumer, streams, options, Opener::Reader).await?;
+        let numbers = core::mem::take(&mut opened.numbers);
+        Ok((Subscription::new(opened), numbers))
     }
 
-    async fn open_subscription(
+    pub(super) async fn open_subscription(
         &self,
         consumer: Option<&str>,
         streams: &[&Stream],
-        options: SubscribeOptions,
-        earlier: EarlierCursors,
-    ) -> Result<(Subscription, Vec<u64>)> {
+        mut options: SubscribeOptions,
+        opener: Opener,
+    ) -> Result<Opened> {
         options.check(streams.len(), self.0.knobs.pull_streams_max)?;
+        let lost = options.on_reset.lost_position(self, options.start.given()).await?;
+        if lost.is_some() {
+            options.start = Start::Oldest;
+        }
         let SubscribeOptions { start, ref prefix, on_deletion, .. } = options;
         let given = start.given();
         // The listing has every stream that was created through this version, and so before `main`.
@@ -128,7 +159,7 @@ impl Database {
             Some(name) => Cursors::new(self, name, ids)?,
             None => Cursors::unnamed(self, ids),
         };
-        let is_reader = earlier == EarlierCursors::Keep;
+        let is_reader = opener == Opener::Reader;
         let skips = start == Start::Newest || (is_reader && given > Version::ZERO);
         let stored = match consumer {
             Some(_) if skips || (is_reader && prefix.is_none()) => cursors.stored().await?,
@@ -151,15 +182,19 @@ impl Database {
         if !is_reader {
             cursors = cursors.exclusive();
         }
+        cursors.on_reset = options.on_reset;
         cursors.check_count(0)?;
-        let mut progress = options.check_losses(&mut cursors, &listed, listed_at).await?;
+        let position = (given, lost);
+        let mut reset = Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position)).await?;
+        let mut progress = options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
+        reset.drop_cursors(&cursors).await?;
         let is_unseen =
             |of: &&Stream| skips && stored.get(&of.id).is_some_and(|of| of.position.is_none());
         let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
         cursors.refusal_of_new = options.refusal_of_new.clone();
         let mut positions =
-            open_cursors(&cursors, start, earlier, latest, &matching, &progress).await?;
+            open_cursors(&cursors, (start, &reset), opener, latest, &matching, &progress).await?;
         cursors.refusal_of_new = None;
         // A stream that was deleted meanwhile is not read, so it must have no unread records either.
         let is_read = |stream: &Stream| positions.starts.contains_key(&stream.id);
@@ -168,16 +203,21 @@ impl Database {
             check_deleted(self, prefix, (start, &progress), options.unchecked_through()).await?;
             all.retain(|stream| is_read(stream));
         }
+        positions.skip_through(given);
+        let checkpoints = positions.checkpoints();
+        reset.add_unread(options.on_reset, &all, |id| {
+            checkpoints[&id] == Version::ZERO
+                || positions.trimmed_streams.binary_search(&id).is_ok()
+        });
         let mut trimmed_streams = core::mem::take(&mut positions.trimmed_streams);
         trimmed_streams.retain(|_| start == Start::Oldest);
-        positions.skip_through(given);
         let numbers = positions.numbers();
 
         let whole_after = positions.starts.values().copied().max().unwrap_or(given);
-        let checkpoint = positions.checkpoints().into_values().min().unwrap_or(given);
+        let checkpoint = checkpoints.values().copied().min().unwrap_or(given);
         let joined = listed_at.or(options.annotates.then_some(latest));
         positions.starts.extend(joined.map(|version| (StreamId::CATALOG, version)));
-        let after = positions.checkpoints().into_values().min().unwrap_or(given);
+        let after = checkpoints.into_values().chain(joined).min().unwrap_or(given);
         let mut annotations = None;
         if let Some(joined) = joined.filter(|_| options.annotates) {
             // Only the listing's handles are known to be current.
@@ -200,10 +240,8 @@ impl Database {
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
-        Ok((
-            Subscription::new(cursors, streams, (after, whole_after), begins_unfinished, pull),
-            numbers,
-        ))
+        let whole_after = whole_after.max(reset.whole_from);
+        Ok(Opened { cursors, streams, pull, after, whole_after, begins_unfinished, reset, numbers })
     }
 }
 
@@ -237,6 +275,14 @@ impl SubscribeOptions {
     /// [`Code::Trimmed`].
     pub fn continue_after_deletions(self) -> Self {
         Self { on_deletion: OnDeletion::Continue, ..self }
+    }
+
+    /// Follows tables by name through replacements and restores, also while the consumer is stopped.
+    /// [`Batch::reset`](crate::Batch::reset) then says when to discard a table's rows. Without it, those fail
+    /// with [`Code::UnknownStream`] and [`Code::AbandonedVersion`]. After a restore, versions start over, so
+    /// checkpoint none from before the reset. It cannot be combined with [`Start::Newest`].
+    pub fn deliver_resets(self) -> Self {
+        Self { on_reset: OnReset::Deliver, ..self }
     }
 
     /// Sets [`Batch::is_unfinished`](crate::Batch::is_unfinished) and [`schemas`](crate::Batch::schemas).
@@ -273,6 +319,10 @@ impl SubscribeOptions {
                           records of new streams: start after a version instead";
             return Err(Error::new(Code::Malformed, detail));
         }
+        if self.on_reset == OnReset::Deliver && start == Start::Newest {
+            let detail = "resets cannot start at the newest version, because all rows follow each";
+            return Err(Error::new(Code::Malformed, detail));
+        }
         if prefix.is_none() && on_deletion == OnDeletion::Continue {
             return Err(Error::new(Code::Malformed, "continue_after_deletions needs a prefix"));
         }
@@ -289,14 +339,17 @@ impl SubscribeOptions {
     async fn check_losses(
         &self,
         cursors: &mut Cursors,
-        listed: &BTreeSet<StreamId>,
+        (listed, all): (&[&Stream], &[&Stream]),
         listed_at: Option<Version>,
     ) -> Result<Progress> {
         let (given, unchecked_through) = (self.start.given(), self.unchecked_through());
+        let exempt = all.iter().filter(|of| !self.on_reset.checks(of.kind));
+        let exempt = BTreeSet::from_iter(exempt.map(|of| of.id));
+        let listed = &BTreeSet::from_iter(listed.iter().map(|of| of.id)) - &exempt;
         if given > Version::ZERO {
-            cursors.check_not_replaced(given.max(unchecked_through)).await?;
+            cursors.check_not_replaced(given.max(unchecked_through), &exempt).await?;
         } else if self.start == Start::Oldest && !cursors.name().is_empty() && !listed.is_empty() {
-            check_replaced(cursors, listed, unchecked_through).await?;
+            check_replaced(cursors, &listed, unchecked_through).await?;
         }
         let Some((prefix, now)) = self.prefix.as_ref().zip(listed_at) else {
             return Ok(Progress::default());
@@ -321,31 +374,34 @@ impl SubscribeOptions {
 /// Starts over while trims and compactions overtake the oldest records that it has found.
 async fn open_cursors(
     cursors: &Cursors,
-    start: Start,
-    earlier: EarlierCursors,
+    (start, reset): (Start, &Reset),
+    opener: Opener,
     latest: Version,
     matching: &[Stream],
     progress: &Progress,
 ) -> Result<Positions> {
     let (db, matching) = (&cursors.db, BTreeSet::from_iter(matching.iter().map(Stream::id)));
     let (deadline, mut found) = (db.deadline(db.0.limits.timeout), BTreeMap::new());
+    let finds_oldest = start == Start::Oldest || reset.restarts_any();
     loop {
         let trimmed_streams = oldest::trimmed_streams(db, &found).await?;
         let opened =
             cursors.open_each(&trimmed_streams, |id, Stored { position, snapshot, floor, .. }| {
                 let is_main = Some(id) == cursors.prefix_stream();
+                let start = if reset.restarts(id) { Start::Oldest } else { start };
                 // A caller that starts after a version has accepted the trims through it.
                 let accepted = floor.min(start.given());
                 let position = position.or(progress.covered.get(&id).map(|of| accepted.max(*of)));
                 match (start, progress.main.filter(|_| is_main).or(position)) {
+                    (_, Some(position)) if opener == Opener::Itself => (position, snapshot),
                     (Start::After(version), Some(end)) if snapshot.is_some() && version < end => {
-                        let moved = |of: SnapshotCursor| match earlier {
-                            EarlierCursors::Keep if of.checkpoint < version => of,
+                        let moved = |of: SnapshotCursor| match opener {
+                            Opener::Reader if of.checkpoint < version => of,
                             _ => SnapshotCursor { checkpoint: version, ..of },
                         };
                         (end, snapshot.map(moved))
                     }
-                    (Start::After(version), Some(position)) if earlier == EarlierCursors::Keep => {
+                    (Start::After(version), Some(position)) if opener == Opener::Reader => {
                         (position.min(version), snapshot)
                     }
                     (Start::After(version), _) => (version, None),
@@ -365,7 +421,7 @@ async fn open_cursors(
                 }
             });
         let trimmed = match opened.await {
-            Err(error) if error.code() == Code::Trimmed && start == Start::Oldest => error,
+            Err(error) if error.code() == Code::Trimmed && finds_oldest => error,
             opened => return opened,
         };
         let stored = cursors.stored().await?;

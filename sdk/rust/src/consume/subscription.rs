@@ -5,10 +5,13 @@ use core::task::{Context, Poll, ready};
 use std::sync::{Arc, Mutex};
 
 use client::PullFrom;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::cursors::Cursors;
+use super::deleted::forget_replaced;
 use super::prefix::covering_positions;
+use super::reset::is_reset_due;
+use super::subscribe::Opened;
 use super::{Batch, Pull};
 use crate::{Code, Database, Error, Result, Stream, StreamId, Version, lock};
 
@@ -27,9 +30,13 @@ pub struct Subscription {
 
 /// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
 #[derive(Clone, Debug)]
-pub struct Checkpointer {
+pub struct Checkpointer(Arc<Mutex<Delivered>>);
+
+/// A reset replaces both.
+#[derive(Clone, Debug)]
+struct Delivered {
     cursors: Cursors,
-    delivered: Arc<Mutex<Version>>,
+    through: Version,
 }
 
 impl Database {
@@ -84,7 +91,15 @@ impl Database {
     /// Removes a consumer's or a service's cursors, so that they no longer retain records. With its last one
     /// under a prefix, the consumer also loses its position there.
     pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {
-        self.cursors(consumer, streams)?.remove().await?;
+        let cursors = self.cursors(consumer, streams)?;
+        cursors.remove().await?;
+        let successors = streams.iter().filter(|of| of.is_table() && of.may_be_successor);
+        match Box::pin(forget_replaced(&cursors, &Vec::from_iter(successors.map(|of| of.id)))).await
+        {
+            // Such a consumer starts over with `skip_deleted_through`.
+            Err(error) if error.code() == Code::PermissionDenied => {}
+            forgotten => forgotten?,
+        }
         super::prefix::forget(self, consumer, streams).await
     }
 
@@ -174,7 +189,7 @@ impl Subscription {
     /// The version after which the next batch comes.
     #[must_use]
     pub fn position(&self) -> Version {
-        *lock(&self.checkpointer.delivered)
+        self.checkpointer.delivered()
     }
 
     /// The streams that it began with. [`Batch::created`] names the later ones.
@@ -204,35 +219,60 @@ impl Subscription {
         self.begins_unfinished
     }
 
-    pub(super) fn new(
-        cursors: Cursors,
-        streams: Vec<Stream>,
-        (after, whole_after): (Version, Version),
-        begins_unfinished: bool,
-        pull: Pull,
-    ) -> Self {
-        let checkpointer = Checkpointer { cursors, delivered: Arc::new(after.into()) };
+    pub(super) fn new(opened: Opened) -> Self {
+        let Opened { cursors, streams, pull, after, whole_after, begins_unfinished, .. } = opened;
+        let checkpointer = Checkpointer(Arc::new(Delivered { cursors, through: after }.into()));
         Self { pull, checkpointer, streams, whole_after, begins_unfinished }
+    }
+
+    /// Delivers the batches that `wrap` makes of its own.
+    pub(super) fn wrap<S>(mut self, wrap: impl FnOnce(Pull, Checkpointer) -> S) -> Self
+    where
+        S: futures_util::Stream<Item = Result<Batch>> + Send + 'static,
+    {
+        let trimmed_streams = self.trimmed_streams().to_vec();
+        let own = core::mem::replace(&mut self.pull, Pull::of(stream::empty(), Vec::new()));
+        self.pull = Pull::of(wrap(own, self.checkpointer()), trimmed_streams);
+        self
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.checkpointer.cursors.release();
+        lock(&self.checkpointer.0).cursors.release();
     }
 }
 
 impl Checkpointer {
     /// See [`Subscription::checkpoint`].
     pub async fn checkpoint(&self, version: Version) -> Result<()> {
-        let delivered = *lock(&self.delivered);
+        let Delivered { cursors, through: delivered } = lock(&self.0).clone();
         if version > delivered {
             let detail = format!(
                 "cannot checkpoint {version}: the subscription has read through {delivered}"
             );
             return Err(Error::new(Code::FutureVersion, detail));
         }
-        self.cursors.advance(version).await
+        match cursors.advance(version).await {
+            // The reset comes next, and its checkpoint covers this one.
+            Err(error) if Box::pin(is_reset_due(&cursors, &error)).await => Ok(()),
+            advanced => advanced,
+        }
+    }
+
+    pub(super) fn delivered(&self) -> Version {
+        lock(&self.0).through
+    }
+
+    pub(super) fn cursors(&self) -> Cursors {
+        lock(&self.0).cursors.clone()
+    }
+
+    /// For a subscription that was opened again, and continues after `through`.
+    pub(super) fn replace(&self, cursors: Cursors, through: Version) {
+        let delivered = &mut *lock(&self.0);
+        cursors.succeed(&delivered.cursors);
+        *delivered = Delivered { cursors, through };
     }
 }
 
@@ -242,8 +282,9 @@ impl futures_util::Stream for Subscription {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = ready!(self.pull.poll_next_unpin(cx));
         if let Some(Ok(batch)) = &next {
-            self.checkpointer.cursors.note_delivered(batch);
-            *lock(&self.checkpointer.delivered) = batch.version;
+            let delivered = &mut *lock(&self.checkpointer.0);
+            delivered.cursors.note_delivered(batch);
+            delivered.through = batch.version;
         }
         Poll::Ready(next)
     }

@@ -80,6 +80,26 @@ impl Transaction {
         })
     }
 
+    /// Truncates a typed table, and gives it any schema with another key. It keeps its stream, cursors and
+    /// settings. The result serves only this attempt's writes, as that of [`Transaction::create_table`].
+    ///
+    /// Fails with [`Code::Unsupported`] below feature level 5, and the attempt can still commit. Call it
+    /// before any other write of the table.
+    pub async fn change_key(&self, table: &Table, schema: &Schema) -> Result<Table> {
+        let (db, id) = (&self.attempt.db, self.id_of(table)?);
+        db.0.session.require(Feature::KeyChanges).await?;
+        self.truncate(table)?;
+        let changed = self.change_catalog(vec![Selector::Id(id)], |buffer, mut catalog| {
+            check_unchanged(&catalog, &table.stream)?;
+            if let Some(record) = catalog.property_change(id, Some(&declared(schema)), None) {
+                catalog.apply(&record).map_err(client::Error::from)?;
+                buffer.record(StreamId::CATALOG, &record);
+            }
+            Ok(table.stream.clone().with_schema_in(&catalog))
+        });
+        Ok(Table::uncommitted(db, changed.await?, self))
+    }
+
     /// A change of the selected streams after the read version is a conflict.
     pub(super) async fn change_catalog<T>(
         &self,

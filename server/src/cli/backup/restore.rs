@@ -62,7 +62,8 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<Exit> {
     let marker = directory.join(RESTORE_MARKER);
     fs::remove_file(&marker).and_then(|()| sync_parent(&marker)).context("restore_failed")?;
     output.print(&with_costs(json, began), || {
-        text + "\nif readers store native offsets, see `millrace cluster reused-offsets --help`"
+        text + "\nif readers store native offsets, see `millrace cluster reused-offsets --help`\
+                \nif consumers read tables, see `millrace cluster accept-restore --help`"
     })?;
     Ok(Exit::Done)
 }

@@ -1,5 +1,6 @@
 //! `millrace cluster` and `millrace node`: many nodes seen as one, and a few of them on one machine.
 
+mod accept_restore;
 mod configure;
 mod init;
 pub(crate) mod local;
@@ -39,6 +40,8 @@ pub(crate) enum ClusterVerb {
     Move(recover::MoveArgs),
     /// Refuses or allows pulls and trims at native offsets that a restore or salvage has assigned again.
     ReusedOffsets(reused_offsets::ReusedOffsetsArgs),
+    /// Lets the consumers of tables resume at their restored positions.
+    AcceptRestore(accept_restore::AcceptRestoreArgs),
 }
 
 /// What `node` does.
@@ -96,6 +99,7 @@ pub(crate) fn cluster(verb: &ClusterVerb, output: Output) -> Result<Exit> {
         ClusterVerb::Fork(args) => recover::fork(args, output),
         ClusterVerb::Move(args) => recover::relocate(args, output),
         ClusterVerb::ReusedOffsets(args) => reused_offsets::run(args, output),
+        ClusterVerb::AcceptRestore(args) => accept_restore::run(args, output),
         ClusterVerb::Describe(args) => survey::describe(&args.connect, output),
     }
 }

@@ -44,8 +44,6 @@ pub(super) fn run(args: &ReusedOffsetsArgs, output: Output) -> Result<Exit> {
             let fork = catalog.forks().last()?;
             Some((chosen.stream_name(fork), catalog.find(&other.stream_name(fork))))
         });
-        let not_restored =
-            || Failure::refused("not_restored: the cluster has no restore or salvage on record");
         let (name, replaced) = found.await?.ok_or_else(not_restored)?;
         session.ensure_internal(name).await?;
         if let Some(replaced) = replaced {
@@ -56,6 +54,10 @@ pub(super) fn run(args: &ReusedOffsetsArgs, output: Output) -> Result<Exit> {
             .print(&json!({"reused_offsets": state}), || format!("reused offsets are {state}"))?;
         Ok(Exit::Done)
     })
+}
+
+pub(super) fn not_restored() -> Failure {
+    Failure::refused("not_restored: the cluster has no restore or salvage on record")
 }
 
 pub(crate) async fn check_offset(client: &Client, stream: StreamId, offset: Offset) -> Result<()> {

@@ -6,6 +6,7 @@ mod disaster;
 mod history;
 mod kafka_offsets;
 mod prune;
+mod resets;
 mod resume;
 pub(crate) mod s3;
 mod s3_faults;

@@ -8,7 +8,7 @@ use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
 use node::internal::Input;
 
-use super::Shell;
+use super::{Shell, released_readers};
 use crate::access::Principal;
 use crate::host::guard::Lookup;
 use crate::host::mesh::is_shutdown;
@@ -172,6 +172,14 @@ impl Shell {
         }
         if let Message::CommitRequest(request) = &mut envelope.message
             && let Err(refusal) = check_features(self.feature_level(), request)
+        {
+            **request = common::transaction::refused(request, &refusal);
+        }
+        if let Message::CommitRequest(request) = &mut envelope.message
+            && known.is_client
+            && released_readers::is_released(known.protocol)
+            && let Some(catalog) = node::internal::catalog(self.machine.node())
+            && let Err(refusal) = released_readers::check_cursors(&catalog, request)
         {
             **request = common::transaction::refused(request, &refusal);
         }

@@ -16,6 +16,7 @@ mod dispatch;
 mod nodes;
 mod observe;
 mod open;
+mod released_readers;
 #[cfg(test)]
 mod tests;
 
@@ -28,7 +29,7 @@ use common::internal::Feature;
 use common::register::{RegisterAnswer, RegisterState};
 use common::transport::CloseCode;
 use common::wire::Envelope;
-use common::{Epoch, Halt, Note, Role, Time};
+use common::{Epoch, Halt, Message, Note, Role, Time};
 use futures_util::future::LocalBoxFuture;
 use node::Readiness;
 use node::internal::{Action, Input};
@@ -452,8 +453,17 @@ impl Shell {
 
     fn carry_out(&mut self, action: Action) {
         match action {
-            Action::Send(envelope) => {
+            Action::Send(mut envelope) => {
                 self.has_sent = true;
+                if let Message::Described(described) = &mut envelope.message
+                    && self
+                        .peers
+                        .client_protocol(envelope.to)
+                        .is_some_and(released_readers::is_released)
+                    && let Some(catalog) = node::internal::catalog(self.machine.node())
+                {
+                    released_readers::show_replacements(&catalog, described);
+                }
                 self.peers.send(&envelope);
             }
             Action::Arm { key, at } => self.timers.arm(key, at),

@@ -191,6 +191,7 @@ class Database(Runner, Closing):
         skip_deleted_through: int = 0,
         continue_after_deletions: bool = False,
         annotate: bool = False,
+        deliver_resets: bool = False,
     ) -> Subscription:
         """Resumes the consumer of this name. `after` moves its cursors; `start` applies where it has none.
 
@@ -199,13 +200,14 @@ class Database(Runner, Closing):
         A deleted stream under the prefix is an error if it had unread records after `skip_deleted_through`.
         A deletion fails a running subscription, unless it has a prefix and `continue_after_deletions`.
         `annotate` sets `is_unfinished` and `schemas` in each batch, which may then have no records.
+        `deliver_resets` follows tables through replacements and restores; see `Batch.reset`.
         """
         sources, position = stream_list(streams), start_position(start, after)
         # A prefix that covers a topic's further partitions reads all of them.
         await self._check_topics(
             [stream for stream in sources if prefix is None or not f"{stream.name}/".startswith(prefix)]
         )
-        choices = (skip_deleted_through, continue_after_deletions, annotate)
+        choices = (skip_deleted_through, continue_after_deletions, annotate, deliver_resets)
         opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks, choices)
         reader, checkpointer, found, whole_after, trimmed = await wait(opening)
         return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use client::internal::Rollback;
 use client::{Error, Transaction};
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
@@ -18,6 +19,11 @@ use crate::consume::OnDeletion;
 use crate::consume::follower::Starts;
 use crate::consume::positions::{Positions, SnapshotCursor};
 use crate::{Code, Result, StreamId, Version, WallTime};
+
+/// A deleted stream takes no cursor, and its purge drops the old one and trims. Without its snapshot,
+/// a cursor that was in it seems to have moved.
+pub(in crate::consume) const AFTER_DELETION: [Code; 4] =
+    [Code::UnknownStream, Code::UnknownCursor, Code::Trimmed, Code::CursorMoved];
 
 /// What the ledger has for one stream.
 #[derive(Clone, Copy, Default)]
@@ -33,6 +39,7 @@ pub(in crate::consume) struct Stored {
     pub(super) main_position: Option<Version>,
     pub(in crate::consume) floor: Version,
     cursor: Option<Cursor>,
+    inherited: Option<Cursor>,
     /// Of all consumers.
     cursor_count: usize,
 }
@@ -167,8 +174,6 @@ impl Cursors {
         streams: &[StreamId],
         decide: impl Fn(StreamId, Stored) -> Result<Target, Error>,
     ) -> Result<Changed> {
-        // A deleted stream takes no cursor, and its purge drops the old one and trims.
-        const AFTER_DELETION: [Code; 3] = [Code::UnknownStream, Code::UnknownCursor, Code::Trimmed];
         let mut streams = streams.to_vec();
         loop {
             let error = match self.db.retrying(|| self.try_change(&streams, &decide)).await {
@@ -350,9 +355,15 @@ impl Stored {
         self.snapshot.map(|of| of.checkpoint).or(self.position)
     }
 
+    /// Whether a restore has set it back, so that its consumer may be further.
+    pub(in crate::consume) fn is_restored(self, rollback: Rollback) -> bool {
+        self.inherited.is_some_and(|cursor| rollback.has_restored(&cursor))
+    }
+
     fn read(ledger: &LedgerReplica, stream: StreamId, name: &str) -> Self {
         let (cursor, mut tags) = (ledger.cursor(stream, name), ledger.tags(stream, name));
-        let position = ledger.inherited_cursor(stream, name).map(|of| of.through);
+        let inherited = ledger.inherited_cursor(stream, name);
+        let position = inherited.map(|of| of.through);
         tags.is_after_trim &= position == cursor.map(|of| of.through);
         let main = tags.subscription.filter(|_| tags.inherits).map(|id| id.main);
         let is_at =
@@ -365,6 +376,7 @@ impl Stored {
             has_lease: cursor.is_some_and(|of| of.lease_ms > 0),
             main_position: None,
             cursor,
+            inherited,
             floor: ledger.floor(stream),
             cursor_count: ledger.consumers_of(stream).count(),
         }

@@ -1,0 +1,140 @@
+//! Tells whether a reader's position still belongs to the table that it reads by name (I42).
+//!
+//! After a replacement or a restore, the reader has rows that no later record deletes. That holds for one
+//! that has missed no record, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::catalog::Kind;
+use common::internal::Selector;
+use common::message::StreamState;
+use common::retention::Cursor;
+use common::{Code, StreamId, Version, WallTime};
+
+use crate::Error;
+use crate::handle::SessionHandle;
+
+/// The version through which a reader must have followed a deleted stream, to go on with its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeletedEnd {
+    /// That of its last record, or zero.
+    Record(Version),
+    /// That of its deletion, for a table that had records and whose name another stream has now.
+    Replacement(Version),
+}
+
+/// The latest restore, unless an operator has accepted it.
+#[derive(Clone, Copy, Debug)]
+pub struct Rollback {
+    restored: Version,
+    /// The latest commit time of the history that was kept.
+    time: WallTime,
+}
+
+impl DeletedEnd {
+    /// Of either kind.
+    #[must_use]
+    pub const fn version(self) -> Version {
+        let (Self::Record(version) | Self::Replacement(version)) = self;
+        version
+    }
+}
+
+/// The ends of these deleted streams. `is_replaced` selects the tables whose names other streams have now.
+pub async fn ends_of_deleted(
+    session: &SessionHandle,
+    states: &[StreamState],
+    is_replaced: impl Fn(StreamId) -> bool,
+) -> Result<BTreeMap<StreamId, DeletedEnd>, Error> {
+    let replaced =
+        states.iter().filter(|of| of.last_version > Version::ZERO && is_replaced(of.stream));
+    let deletions = session.deletions(replaced.map(|of| of.stream).collect()).await?;
+    let end = |state: &StreamState| match deletions.get(&state.stream) {
+        // Nodes up to 0.3.0 can commit a write shortly after the deletion of its stream.
+        Some(deletion) => DeletedEnd::Replacement(state.last_version.max(*deletion)),
+        None => DeletedEnd::Record(state.last_version),
+    };
+    Ok(states.iter().map(|state| (state.stream, end(state))).collect())
+}
+
+/// Like [`SessionHandle::check_not_replaced`], but only for the earlier streams that were tables.
+pub async fn check_tables_not_replaced(
+    session: &SessionHandle,
+    streams: &[StreamId],
+    after: Version,
+) -> Result<(), Error> {
+    check_not_replaced(session, streams, after, |kind| kind == Kind::Table).await
+}
+
+pub(crate) async fn check_not_replaced(
+    session: &SessionHandle,
+    streams: &[StreamId],
+    after: Version,
+    is_checked: fn(Kind) -> bool,
+) -> Result<(), Error> {
+    if after == Version::ZERO || streams.is_empty() {
+        return Ok(());
+    }
+    let selectors = streams.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
+    let catalog = session.look_up(selectors).await?;
+    let former = streams.iter().flat_map(|id| catalog.predecessors(*id));
+    let former =
+        BTreeSet::from_iter(former.filter(|id| catalog.deleted_kind(*id).is_some_and(is_checked)));
+    // Newest first: an older stream of a name has an earlier end.
+    let mut checked = BTreeSet::new();
+    for id in former.into_iter().rev() {
+        let name = catalog.deleted_name(id).unwrap_or_default();
+        if checked.contains(&name) {
+            continue;
+        }
+        let states = session.describe_at(vec![id], session.read_version().await?).await?;
+        let is_table = |id| catalog.deleted_kind(id) == Some(Kind::Table);
+        let end = ends_of_deleted(session, &states, is_table).await?[&id];
+        let detail = match end {
+            _ if end.version() <= after => {
+                checked.extend((end.version() > Version::ZERO).then_some(name));
+                continue;
+            }
+            DeletedEnd::Record(last) => format!(
+                "an earlier stream named {name:?} was deleted, and may have had records after {after}. \
+                 To skip them, pull this stream after {last}; a subscription or feed needs a cursor on it"
+            ),
+            DeletedEnd::Replacement(deletion) => format!(
+                "table {name:?} was deleted at {deletion}, after {after}, and created again. Discard its \
+                 rows, and read it from the start, or subscribe with skip_deleted_through {}",
+                deletion.0
+            ),
+        };
+        return Err(Error::new(Code::UnknownStream, detail));
+    }
+    Ok(())
+}
+
+impl Rollback {
+    /// It costs one lookup, and a pull in a restored cluster.
+    pub async fn find(session: &SessionHandle) -> Result<Option<Self>, Error> {
+        let catalog = session.look_up(vec![Selector::acceptances()]).await?;
+        let Some(fork) = catalog.unaccepted_rollback() else { return Ok(None) };
+        let runs = session.runs_at(StreamId::CATALOG, fork.version).await?;
+        let time = runs.first().map_or(WallTime(u64::MAX), |run| run.commit_time);
+        Ok(Some(Self { restored: fork.restored, time }))
+    }
+
+    /// Whether the cursor has not been written since the restore. Its consumer may have read lost commits.
+    #[must_use]
+    pub fn has_restored(self, cursor: &Cursor) -> bool {
+        cursor.through <= self.restored && cursor.renewed <= self.time
+    }
+
+    /// For a consumer with such a cursor on a table.
+    #[must_use]
+    pub fn refusal(self, consumer: &str, table: &str) -> Error {
+        let detail = format!(
+            "the cluster was restored to {}, and consumer {consumer:?} may have rows of {table:?} from lost \
+             commits. Discard its rows, drop its cursor, and read the table from the start. If nothing was \
+             lost, run `millrace cluster accept-restore`",
+            self.restored
+        );
+        Error::new(Code::AbandonedVersion, detail)
+    }
+}

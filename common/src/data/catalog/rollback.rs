@@ -1,0 +1,68 @@
+//! The restores that may have left consumers with rows which their tables no longer have (I42).
+//!
+//! A stored position goes back with the cluster, so it does not show how far its consumer has read. Only an
+//! operator knows that nothing was lost, and says so with an empty internal stream, `__offsets/FORK/accept`.
+
+use super::{Catalog, Fork, reused_offsets};
+use crate::message::catalog::Selector;
+
+#[doc(hidden)]
+impl Fork {
+    /// The stream whose existence accepts this fork and the earlier ones.
+    #[must_use]
+    pub fn acceptance_name(&self) -> String {
+        format!("{}{}/accept", reused_offsets::PREFIX, self.version.0)
+    }
+
+    /// Whether it has abandoned versions, which a salvage alone does not.
+    #[must_use]
+    pub fn is_rollback(&self) -> bool {
+        self.restored < self.version.minus_saturating(1)
+    }
+}
+
+#[doc(hidden)]
+impl Catalog {
+    /// Newest first. A lookup needs [`Selector::acceptances`].
+    pub fn unaccepted_forks(&self) -> impl Iterator<Item = &Fork> {
+        let is_accepted = |fork: &Fork| self.find_internal(&fork.acceptance_name()).is_some();
+        self.forks.values().rev().take_while(move |fork| !is_accepted(fork))
+    }
+
+    /// The newest of them that has abandoned versions.
+    #[must_use]
+    pub fn unaccepted_rollback(&self) -> Option<&Fork> {
+        self.unaccepted_forks().find(|fork| fork.is_rollback())
+    }
+}
+
+impl Selector {
+    /// For [`Catalog::unaccepted_forks`].
+    #[must_use]
+    pub fn acceptances() -> Self {
+        Self::Prefix(reused_offsets::PREFIX.to_owned())
+    }
+}
+
+#[test]
+fn accepting_a_fork_covers_the_earlier_ones_and_a_salvage_is_no_rollback() {
+    use super::Kind;
+    use crate::Version;
+    let mut catalog = Catalog::default();
+    for (restored, version, accepts, expected) in [
+        (5, 10, None, Some(10)),
+        (19, 20, None, Some(10)),
+        (25, 30, Some("__offsets/30/accept"), None),
+        (39, 40, None, None),
+        (45, 50, None, Some(50)),
+    ] {
+        let fork = Fork::new(Version(restored), Version(version));
+        catalog.apply(&fork.records(catalog.clone(), catalog.next_id())[0]).unwrap();
+        if let Some(name) = accepts {
+            catalog
+                .apply(&catalog.creation_of_kind(name, catalog.next_id(), Kind::Internal))
+                .unwrap();
+        }
+        assert_eq!(catalog.unaccepted_rollback().map(|fork| fork.version.0), expected);
+    }
+}

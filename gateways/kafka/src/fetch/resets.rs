@@ -1,0 +1,95 @@
+//! Refuses a table's consumer whose offset is from before a replacement or a restore (I42).
+//!
+//! Kafka has no record that says to discard all rows, and clients handle OFFSET_OUT_OF_RANGE by themselves.
+//! So the error is one that they report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::StreamId;
+use common::catalog::{KAFKA_TABLES, Kind};
+use common::internal::{Feature, Selector};
+
+use super::Range;
+use crate::Gateway;
+use crate::error::{Kafka, Result, fail};
+use crate::offset_map::{OffsetMap, table_shift};
+use crate::state::rows::OffsetRow;
+use crate::state::{State, Stored};
+
+impl State {
+    /// Whether a consumer of this stream may have rows that a restore or salvage has lost.
+    pub(super) fn may_have_lost_rows(&self, stream: StreamId) -> bool {
+        self.is_table(stream) && self.catalog.unaccepted_forks().next().is_some()
+    }
+
+    pub(super) fn check_not_reset(&self, range: &Range, kafka_offset: i64) -> Result<()> {
+        let (table, offsets) = (range.state.stream, &range.offsets);
+        if offsets.is_identity() {
+            return Ok(());
+        }
+        let own = offsets.position(common::Offset::ZERO)..=offsets.record(range.end);
+        let is_of_other_table = table_shift(&self.catalog, table).is_some()
+            && kafka_offset > 0
+            && !own.contains(&kafka_offset);
+        if is_of_other_table || (self.may_have_lost_rows(table) && offsets.is_in_gap(kafka_offset))
+        {
+            let detail = format!(
+                "offset {kafka_offset} of table {:?} is from before it was replaced or restored. The \
+                 consumer must discard its rows, and start at the earliest offset",
+                self.catalog.name(table).unwrap_or_default()
+            );
+            return fail(Kafka::PolicyViolation, detail);
+        }
+        Ok(())
+    }
+
+    /// An offset within the gap, in place of one that a restore has set back. Its consumer may be further.
+    pub(crate) fn lost_offset(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> Option<i64> {
+        let fork = self.catalog.unaccepted_rollback().filter(|_| self.is_table(stream))?;
+        let end = fork.ends.get(&stream).filter(|_| stored.position.version < fork.version)?;
+        let offsets = OffsetMap::of(&self.catalog, stream);
+        Some(offsets.position(*end) + 1).filter(|offset| offsets.is_in_gap(*offset))
+    }
+}
+
+impl Gateway {
+    /// From now on, compaction writes tombstones, and new tables get a shift. An error only delays that.
+    pub(crate) async fn note_table_reader(&self) {
+        if self.store.state().catalog.find_internal(KAFKA_TABLES).is_none() {
+            let create = async {
+                self.session.require(Feature::TableOffsets).await?;
+                self.session.ensure_internal(KAFKA_TABLES.to_owned()).await
+            };
+            let _retried = self.store.within_timeout(create).await;
+        }
+    }
+
+    /// The names of the deleted tables among these streams.
+    pub(crate) async fn deleted_tables(
+        &self,
+        streams: BTreeSet<StreamId>,
+    ) -> Result<BTreeMap<StreamId, String>> {
+        if streams.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let selectors = streams.iter().copied().map(Selector::Deleted).collect();
+        let catalog = self.store.within_timeout(self.session.look_up(selectors)).await?;
+        let tables =
+            streams.into_iter().filter(|id| catalog.deleted_kind(*id) == Some(Kind::Table));
+        Ok(tables.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))).collect())
+    }
+
+    /// For these groups' offsets on deleted tables, the tables that have those names now. A group resumes
+    /// there with its old offset, which is refused, until it has committed another.
+    pub(crate) async fn successors(&self, groups: &[&str]) -> Result<BTreeMap<StreamId, StreamId>> {
+        let deleted = |state: &State| {
+            let streams = groups.iter().flat_map(|group| state.offsets_of(group));
+            streams.map(|(stream, _)| stream).filter(|id| !state.catalog.contains(*id)).collect()
+        };
+        let deleted = deleted(&self.store.state());
+        let names = self.deleted_tables(deleted).await?;
+        let catalog = &self.store.state().catalog;
+        let all = names.into_iter().filter_map(|(old, name)| Some((old, catalog.find(&name)?)));
+        Ok(all.filter(|(_, new)| table_shift(catalog, *new).is_some()).collect())
+    }
+}

@@ -1,0 +1,187 @@
+//! Finds the tables whose rows a consumer must discard when its subscription opens (I42).
+//!
+//! That follows from its position alone, so a reset is repeated until a checkpoint has passed it.
+
+mod resumer;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::internal::Rollback;
+use common::LogBug;
+use common::catalog::Kind;
+use common::internal::Selector;
+
+pub(super) use self::resumer::{Resumer, is_reset_due};
+use super::cursors::{Cursors, Stored};
+use super::prefix::lowest_applied;
+use crate::{Database, Error, Result, Stream, StreamId, Version};
+
+/// What a subscription does if its consumer may have rows that a table has lost without a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum OnReset {
+    #[default]
+    Fail,
+    Deliver,
+}
+
+/// The reset with which a subscription begins.
+#[derive(Default)]
+pub(super) struct Reset {
+    pub(super) names: BTreeSet<String>,
+    /// Earlier versions lack the rows of a table that was deleted later.
+    pub(super) whole_from: Version,
+    /// The tables that are read from their oldest rows, wherever their cursors are.
+    restarted: BTreeSet<StreamId>,
+}
+
+impl OnReset {
+    /// Whether the deletion of such a stream can be an error.
+    pub(super) fn checks(self, kind: Kind) -> bool {
+        self == Self::Fail || kind != Kind::Table
+    }
+
+    /// The error of a position that a restore has lost, if a reset may replace it.
+    pub(super) async fn lost_position(
+        self,
+        db: &Database,
+        position: Version,
+    ) -> Result<Option<Error>> {
+        if self == Self::Fail || position == Version::ZERO {
+            return Ok(None);
+        }
+        let checked = db.look_up(vec![Selector::Last]).await?.check_position(position);
+        Ok(checked.err().map(|refusal| client::Error::from(refusal).into()))
+    }
+}
+
+impl Reset {
+    /// `given` is the version after which the caller starts, or zero, and `lost` says why it cannot.
+    pub(super) async fn find(
+        cursors: &Cursors,
+        streams: &[&Stream],
+        prefix: Option<&str>,
+        (given, lost): (Version, Option<Error>),
+    ) -> Result<Self> {
+        let (db, mut reset) = (&cursors.db, Self::default());
+        let tables = Vec::from_iter(streams.iter().copied().filter(|of| of.is_table()));
+        if let Some(error) = lost {
+            // Nothing takes back the lost records of a plain stream.
+            if tables.len() < streams.len() {
+                return Err(error);
+            }
+            tables.iter().for_each(|table| reset.restart(table));
+            return Ok(reset);
+        }
+        let has_cursors = given == Version::ZERO && !cursors.name().is_empty();
+        if has_cursors
+            && !tables.is_empty()
+            && let Some(rollback) = db.retrying(|| Rollback::find(&db.0.session)).await?
+        {
+            let stored = cursors.stored().await?;
+            for table in tables.iter().filter(|of| stored[&of.id].is_restored(rollback)) {
+                match cursors.on_reset {
+                    OnReset::Fail => {
+                        return Err(rollback.refusal(cursors.name(), &table.name).into());
+                    }
+                    OnReset::Deliver => reset.restart(table),
+                }
+            }
+        }
+        if cursors.on_reset == OnReset::Deliver {
+            let stored = if has_cursors { cursors.stored().await? } else { BTreeMap::new() };
+            let main = cursors.prefix_stream().and_then(|id| stored.get(&id));
+            // It has never seen the tables that were deleted before it began.
+            let began = main.and_then(|of| Some(of.tags.subscription?.began));
+            let checkpoints = stored.values().copied().filter_map(Stored::checkpoint);
+            let applied = lowest_applied(checkpoints.chain([given]));
+            if let Some(position) = applied.max(began) {
+                let position_of = |id| stored.get(&id).and_then(|of| of.checkpoint());
+                reset.add_replaced(db, &tables, |id| position_of(id).unwrap_or(position)).await?;
+                if let Some(prefix) = prefix {
+                    reset.add_deleted(db, prefix, position).await?;
+                }
+            }
+        }
+        Ok(reset)
+    }
+
+    pub(super) fn restarts(&self, table: StreamId) -> bool {
+        self.restarted.contains(&table)
+    }
+
+    pub(super) fn restarts_any(&self) -> bool {
+        !self.restarted.is_empty()
+    }
+
+    pub(super) async fn drop_cursors(&self, cursors: &Cursors) -> Result<()> {
+        if self.restarted.is_empty() {
+            return Ok(());
+        }
+        Cursors::new(&cursors.db, cursors.name(), self.restarted.iter().copied())?.remove().await
+    }
+
+    /// Adds the tables that are read from their start. A restore may have lost the consumer's cursor on one.
+    pub(super) fn add_unread(
+        &mut self,
+        on_reset: OnReset,
+        streams: &[&Stream],
+        is_unread: impl Fn(StreamId) -> bool,
+    ) {
+        let unread = streams.iter().filter(|of| !on_reset.checks(of.kind) && is_unread(of.id));
+        self.names.extend(unread.map(|of| of.name().to_owned()));
+    }
+
+    fn restart(&mut self, table: &Stream) {
+        self.names.insert(table.name().to_owned());
+        self.restarted.insert(table.id);
+    }
+
+    async fn add_replaced(
+        &mut self,
+        db: &Database,
+        tables: &[&Stream],
+        position: impl Fn(StreamId) -> Version,
+    ) -> Result<()> {
+        let successors = Vec::from_iter(tables.iter().filter(|of| of.may_be_successor));
+        if successors.is_empty() || db.0.knobs.plants.is_active_in_log(LogBug::ReplacementUnnoticed)
+        {
+            return Ok(());
+        }
+        let selectors =
+            successors.iter().map(|of| Selector::PredecessorsAfter(of.id, position(of.id)));
+        let catalog = db.look_up(selectors.collect()).await?;
+        let former = |table: &Stream| catalog.predecessors(table.id).last();
+        let deleted = Vec::from_iter(successors.iter().filter_map(|table| former(table)));
+        let deletions = db.retrying(|| db.0.session.deletions(deleted.clone())).await?;
+        for table in successors {
+            let deletion = former(table).and_then(|id| deletions.get(&id).copied());
+            if let Some(deletion) = deletion.filter(|at| *at > position(table.id)) {
+                self.restart(table);
+                self.whole_from = self.whole_from.max(deletion);
+            }
+        }
+        Ok(())
+    }
+
+    /// The tables under a prefix that have no successor.
+    async fn add_deleted(&mut self, db: &Database, prefix: &str, position: Version) -> Result<()> {
+        let mut deleted = db.deleted_under(prefix, position).await?;
+        deleted.retain(|_, of| of.kind == Kind::Table && !self.names.contains(&of.name));
+        let ids = Vec::from_iter(deleted.keys().copied());
+        let mut deletions = db.retrying(|| db.0.session.deletions(ids.clone())).await?;
+        deletions.retain(|_, deletion| *deletion > position);
+        if deletions.is_empty() {
+            return Ok(());
+        }
+        let names = deletions.keys().map(|id| Selector::Name(deleted[id].name.clone()));
+        let live = db.look_up(names.collect()).await?;
+        for (id, deletion) in deletions {
+            let name = &deleted[&id].name;
+            if live.find(name).is_none_or(|id| live.kind(id) != Some(Kind::Table)) {
+                self.names.insert(name.clone());
+                self.whole_from = self.whole_from.max(deletion);
+            }
+        }
+        Ok(())
+    }
+}

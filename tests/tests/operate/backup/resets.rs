@@ -1,0 +1,150 @@
+//! A restore sets stored positions back, and their consumers must not keep the lost rows (I42).
+
+use kafka_protocol::ResponseError as Kafka;
+use millrace_client::{Code, Config, Database, Start};
+use tests::{Node, run, wait_until};
+
+use super::{Scratch, assert_refused};
+use crate::kafka::resets::{Consumer, committed_offset};
+use crate::kafka::wire::Wire;
+use crate::sdk::resets::{Replica, options};
+
+const KAFKA: &[&str] = &["--kafka", "127.0.0.1:0"];
+
+#[test]
+fn a_restored_cursor_of_a_table_is_refused_until_it_is_dropped_moved_or_accepted() {
+    let scratch = Scratch::new();
+    let node = start_with_rows(&scratch);
+    node.cli(&["cursor", "create", "t", "cli"]);
+    let resume = async |node: &Node, consumer: &str, stream: &str, start| {
+        let db = connect(node).await;
+        let stream = db.find(stream).await?;
+        Replica::default().catch_up(&db, consumer, &[&stream], options().start(start)).await
+    };
+    run(async {
+        for (consumer, stream) in
+            [("dropped", "t"), ("moved", "t"), ("accepted", "t"), ("plain", "e")]
+        {
+            resume(&node, consumer, stream, Start::Oldest).await.unwrap();
+        }
+        let restored = super::version_of(&scratch.back_up(&node));
+        let node = scratch.restore("new", None);
+        resume(&node, "plain", "e", Start::Oldest).await.unwrap();
+        for consumer in ["dropped", "moved", "accepted", "accepted"] {
+            let error = resume(&node, consumer, "t", Start::Oldest).await.unwrap_err();
+            assert_eq!(error.code(), Code::AbandonedVersion, "{consumer}: {error}");
+        }
+        assert_refused(node.try_cli(&["pull", "t", "--cursor=cli"]), 3, &["abandoned_version"]);
+
+        // A new cursor may stop at a version from before the restore.
+        node.cli(&["cursor", "drop", "t", "dropped"]);
+        let db = connect(&node).await;
+        let table = db.find("t").await.unwrap();
+        let mut again = db.subscribe("dropped", &[&table], Start::Oldest).await.unwrap();
+        let first = again.next_batch().await.unwrap().version;
+        again.checkpoint(first).await.unwrap();
+        resume(&node, "dropped", "t", Start::Oldest).await.unwrap();
+        resume(&node, "moved", "t", Start::After(restored)).await.unwrap();
+        resume(&node, "moved", "t", Start::Oldest).await.unwrap();
+
+        assert_eq!(node.cli(&["cluster", "accept-restore"]).one_json()["accepted"], restored.0);
+        resume(&node, "accepted", "t", Start::Oldest).await.unwrap();
+        assert_eq!(node.cli(&["pull", "t", "--cursor=cli"]).stdout.lines().count(), 2);
+    });
+}
+
+#[test]
+fn a_consumer_that_takes_resets_ends_with_the_restored_rows() {
+    let scratch = Scratch::new();
+    let node = start_with_rows(&scratch);
+    let resume = async |node: &Node, (consumer, copy): &mut (&str, Replica)| {
+        let db = connect(node).await;
+        let (table, options) = (db.find("t").await.unwrap(), options().deliver_resets());
+        match *consumer {
+            "by-prefix" => copy.catch_up(&db, consumer, &[], options.prefix("")).await,
+            "by-version" => {
+                copy.catch_up(&db, consumer, &[&table], options.start(Start::After(copy.through)))
+                    .await
+            }
+            _ => copy.catch_up(&db, consumer, &[&table], options).await,
+        }
+        .unwrap();
+    };
+    run(async {
+        let mut all =
+            ["late", "listed", "by-prefix", "by-version"].map(|name| (name, Replica::default()));
+        for consumer in &mut all[1..] {
+            resume(&node, consumer).await;
+        }
+        node.cli(&["stream", "compact", "t"]);
+        scratch.back_up(&node);
+        lose_rows(&node);
+        for consumer in &mut all {
+            resume(&node, consumer).await;
+            assert_eq!(consumer.1.keys(), "t/b t/lost");
+        }
+
+        let node = scratch.restore("new", None);
+        for consumer in &mut all {
+            for resets in [&["t"][..], &[]] {
+                consumer.1.resets.clear();
+                resume(&node, consumer).await;
+                assert_eq!(consumer.1.keys(), "t/a t/b", "{}", consumer.0);
+                assert_eq!(consumer.1.resets, resets, "{}", consumer.0);
+            }
+        }
+        assert_eq!(all[2].1.event_count, 1);
+    });
+}
+
+#[test]
+fn a_kafka_consumer_of_a_table_is_refused_until_it_starts_over_or_the_restore_is_accepted() {
+    let scratch = Scratch::new();
+    let node = start_with_rows(&scratch);
+    let (mut wire, mut consumer) = (Wire::connect(&node), Consumer::default());
+    consumer.read(&mut wire).unwrap();
+    wait_until(|| wire.commit_offset("t", consumer.position) == 0);
+    scratch.back_up(&node);
+    lose_rows(&node);
+    assert_eq!(consumer.read(&mut wire).unwrap(), ["b", "lost"]);
+
+    let _ = scratch.try_restore("new", &[]).with_code(0);
+    let node = scratch.start("new", KAFKA);
+    let mut wire = Wire::connect(&node);
+    let mut of_group = consumer.clone();
+    of_group.position = committed_offset(&mut wire);
+    for key in ["c", "d"] {
+        for stopped in [&mut consumer, &mut of_group] {
+            assert_eq!(stopped.read(&mut wire), Err(Kafka::PolicyViolation.code()));
+        }
+        node.cli(&["table", "put", "t", key, "v"]);
+    }
+    assert_eq!(Consumer::default().read(&mut wire).unwrap(), ["a", "b", "c", "d"]);
+
+    node.cli(&["cluster", "accept-restore"]);
+    assert_eq!(committed_offset(&mut wire), 2);
+    assert_eq!(consumer.read(&mut wire).unwrap(), ["b", "c", "d", "lost"]);
+}
+
+/// The table `t` has the keys `a` and `b`, and the stream `e` one event.
+fn start_with_rows(scratch: &Scratch) -> Node {
+    let node = scratch.start("old", KAFKA);
+    run(async {
+        let db = connect(&node).await;
+        let (table, events) = (db.table("t").await.unwrap(), db.stream("e").await.unwrap());
+        for key in ["a", "b"] {
+            db.run(async |tx| tx.put(&table, key, "v")).await.unwrap();
+        }
+        db.append(&events, "event").await.unwrap();
+    });
+    node
+}
+
+fn lose_rows(node: &Node) {
+    node.cli(&["table", "delete", "t", "a"]);
+    node.cli(&["table", "put", "t", "lost", "v"]);
+}
+
+async fn connect(node: &Node) -> Database {
+    Database::connect(Config::local(node.directory())).await.unwrap()
+}
