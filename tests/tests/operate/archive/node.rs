@@ -109,8 +109,11 @@ fn trims_retention_and_deletion_free_the_archive() {
     let scratch = Scratch::new();
     let (node, history) = scratch.start_filled(&[]);
     node.stop();
-    // What a killed archiver leaves of its next commit.
-    let next = paths_in(&scratch.path("archive/archive/manifests")).len() + 1;
+    // What a killed archiver leaves of its next commit. The stop may have left such a manifest too.
+    let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u64>().ok();
+    let manifests = paths_in(&scratch.path("archive/archive/manifests"));
+    let next = manifests.iter().filter_map(number).max().unwrap() + 1;
+    fs::write(manifests[0].with_file_name(format!("{next:010}#1")), "").unwrap();
     let folder = scratch.path(&format!("archive/archive/objects/{next:010}"));
     fs::create_dir_all(&folder).unwrap();
     for name in ["0123456789abcdef#1", "0123456789abcdee"] {
@@ -131,9 +134,10 @@ fn trims_retention_and_deletion_free_the_archive() {
     assert_eq!(trimmed.one_json()["first_offset"], 31);
     node.cli(&["stream", "delete", "b"]);
     node.cli(&["stream", "retain", "c", "--bytes", &(50 * VALUE_BYTES).to_string()]);
-    wait_until(|| {
-        [(0, 0), (0, 30), (1, 0), (1, last), (2, 30)].iter().all(|at| copies(at.0, at.1) == 0)
-    });
+    for (stream, offset) in [(0, 0), (0, 30), (1, 0), (1, last), (2, 30)] {
+        println!("waiting for offset {offset} of {} to leave the archive", NAMES[stream]);
+        wait_until(|| copies(stream, offset) == 0);
+    }
 
     assert_failed(&node.try_cli(&["pull", "a", "--from=0"]), "trimmed");
     for (index, first) in [(0, 31), (2, last - 49)] {
