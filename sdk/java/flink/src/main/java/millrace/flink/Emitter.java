@@ -24,6 +24,7 @@ final class Emitter {
     private final Scan scan;
     private final OperatorIOMetricGroup metrics;
     private final PendingRecords pending;
+    private final EarlierKeys earlierKeys;
     // Null unless the watermark of an idle source follows the clock.
     private final Duration idleLag;
     private final Map<String, SourceOutput<LogRecord>> outputs = new HashMap<>();
@@ -38,6 +39,7 @@ final class Emitter {
         this.metrics = metrics.getIOMetricGroup();
         idleLag = scan.options().get(IDLE_LAG);
         metrics.gauge("currentFetchEventTimeLag", () -> lagMs);
+        earlierKeys = new EarlierKeys(scan.plan());
         pending = new PendingRecords(client);
         metrics.setPendingRecordsGauge(pending);
     }
@@ -62,6 +64,7 @@ final class Emitter {
     }
 
     void emit(PullResponse response, ReaderOutput<LogRecord> output) {
+        earlierKeys.note(response);
         if (response.getRecordsCount() == 0) {
             return;
         }
@@ -76,6 +79,8 @@ final class Emitter {
             // A large version can take minutes in a slow query.
             if (Thread.currentThread().isInterrupted()) {
                 throw new CancelTaskException();
+            } else if (earlierKeys.has(record.getStream())) {
+                continue;
             }
             long timestamp = scan.timestamps() == Scan.Timestamps.OFFSET ? record.getOffset() : timeMs;
             var row = LogRecord.of(record, version, timeMs);

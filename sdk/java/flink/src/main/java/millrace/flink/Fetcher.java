@@ -79,7 +79,7 @@ final class Fetcher {
             queueBytes -= queue.removeLast().response().getSerializedSize();
         }
         var response = version.response();
-        isLastWatermark = last != null && response.getRecordsCount() == 0
+        isLastWatermark = last != null && response.getRecordsCount() == 0 && response.getSchemasCount() == 0
                 && response.getPartial() == last.getPartial()
                 && response.getUnfinished() == last.getUnfinished();
         last = response;
