@@ -11,6 +11,7 @@ use common::internal::Selector;
 use ingest::import::{
     Encoding, Import, Progress, Quoting, Target, TimeFormat, TimeZone, parse_offset,
 };
+use millrace_client::gateway::incomplete_topics;
 use serde_json::json;
 
 use super::connect::{ConnectArgs, block_on};
@@ -111,6 +112,9 @@ pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<Exit> {
         {
             bail!(Failure::usage(format!("{problem}, or a typed table")));
         }
+        if let Some(name) = argument.name.filter(|_| args.key.is_some()) {
+            warn_of_partitions(&client, name).await;
+        }
         let bar = progress("validating", 0);
         let shown = bar.clone();
         let report = move |Progress { rows, skipped, imported, .. }| {
@@ -166,6 +170,15 @@ impl ImportArgs {
         import.rate = self.rate;
         import.is_dry_run = self.dry_run;
         import
+    }
+}
+
+async fn warn_of_partitions(client: &Client, name: &str) {
+    for topic in incomplete_topics(client.handle(), &[name].into()).await.unwrap_or_default() {
+        tracing::warn!(
+            "all rows go to partition 0 of the topic {topic:?}. Producers may put a key into another \
+             partition, where its later values and tombstones do not replace the imported one"
+        );
     }
 }
 

@@ -168,6 +168,18 @@ fn a_typed_table_takes_only_its_rows_in_each_mode() {
     assert_eq!(node.cli(&["table", "get", "t", "[1]"]).one_json()["value"], r#"{"k":1}"#);
 }
 
+#[test]
+fn an_import_of_keys_warns_that_it_fills_one_partition_of_several() {
+    let (directory, node, _) = crate::kafka::start(SMALL_FILES);
+    let file = directory.path().join("rows.jsonl");
+    std::fs::write(&file, "{\"k\":\"a\"}\n").unwrap();
+    let import =
+        || node.cli(&["import", file.to_str().unwrap(), "--stream=t", "--key=k", "--dry-run"]);
+    assert!(!import().stderr.contains("partition 0"));
+    node.cli(&["stream", "create", "t/1"]);
+    assert!(import().stderr.contains("partition 0"));
+}
+
 fn start(options: &[&str]) -> (TempDir, Node, Producer) {
     start_with(options, &[])
 }
