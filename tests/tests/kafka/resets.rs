@@ -110,8 +110,10 @@ fn no_offset_of_a_replaced_table_is_valid_in_the_new_one() {
         for consumer in &earlier {
             assert_eq!(Consumer::clone(consumer).read(&mut wire), refused);
         }
-        if let Some(last) = earlier.last() {
-            assert_eq!(committed_offset(&mut wire), last.position);
+        if !earlier.is_empty() {
+            let mut of_group =
+                Consumer { position: committed_offset(&mut wire), ..Consumer::default() };
+            assert_eq!(of_group.read(&mut wire), refused);
         }
         let mut consumer = Consumer::default();
         assert_eq!(consumer.read(&mut wire).unwrap(), [key, "x", "y"]);

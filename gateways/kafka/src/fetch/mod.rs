@@ -40,6 +40,7 @@ use self::isolated::Isolated;
 pub(crate) use self::list_offsets::ChunkTimes;
 use self::part::Part;
 pub(crate) use self::ranges::{Range, Ranges};
+pub(crate) use self::resets::REFUSED_OFFSET;
 pub(crate) use self::session::{SESSIONS_BYTES_MAX, Session};
 pub(crate) use self::tombstones::Truncates;
 use crate::error::{Failure, Kafka, Result};

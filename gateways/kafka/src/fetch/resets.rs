@@ -11,10 +11,14 @@ use common::internal::{Feature, Selector};
 
 use super::Range;
 use crate::Gateway;
-use crate::error::{Kafka, Result, fail};
+use crate::error::{Failure, Kafka, Result};
 use crate::offset_map::{OffsetMap, table_shift};
 use crate::state::rows::OffsetRow;
 use crate::state::{State, Stored};
+
+/// What a group resumes at, in place of an offset from before a reset. It is never fetched or stored, so a
+/// consumer that was given it skips no record once the restore is accepted.
+pub(crate) const REFUSED_OFFSET: i64 = i64::MAX - 1;
 
 impl State {
     /// Whether a consumer of this stream may have rows that a restore or salvage has lost.
@@ -24,6 +28,12 @@ impl State {
 
     pub(super) fn check_not_reset(&self, range: &Range, kafka_offset: i64) -> Result<()> {
         let (table, offsets) = (range.state.stream, &range.offsets);
+        if kafka_offset == REFUSED_OFFSET {
+            return Err(refusal(
+                self.catalog.name(table).unwrap_or_default(),
+                "the group's offset",
+            ));
+        }
         if offsets.is_identity() {
             return Ok(());
         }
@@ -33,22 +43,21 @@ impl State {
             && !own.contains(&kafka_offset);
         if is_of_other_table || (self.may_have_lost_rows(table) && offsets.is_in_gap(kafka_offset))
         {
-            let detail = format!(
-                "offset {kafka_offset} of table {:?} is from before it was replaced or restored. The \
-                 consumer must discard its rows, and start at the earliest offset",
-                self.catalog.name(table).unwrap_or_default()
-            );
-            return fail(Kafka::PolicyViolation, detail);
+            let name = self.catalog.name(table).unwrap_or_default();
+            return Err(refusal(name, &format!("offset {kafka_offset}")));
         }
         Ok(())
     }
 
-    /// An offset within the gap, in place of one that a restore has set back. Its consumer may be further.
-    pub(crate) fn lost_offset(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> Option<i64> {
-        let fork = self.catalog.unaccepted_rollback().filter(|_| self.is_table(stream))?;
-        let end = fork.ends.get(&stream).filter(|_| stored.position.version < fork.version)?;
+    /// Whether a restore has set a group's offset in a table back, so that its consumer may be further.
+    /// Without a gap, the operator has said that none is.
+    pub(crate) fn is_restored(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> bool {
+        let fork = self.catalog.unaccepted_rollback().filter(|_| self.is_table(stream));
+        let end = fork
+            .filter(|of| stored.position.version < of.version)
+            .and_then(|of| of.ends.get(&stream));
         let offsets = OffsetMap::of(&self.catalog, stream);
-        Some(offsets.position(*end) + 1).filter(|offset| offsets.is_in_gap(*offset))
+        end.is_some_and(|end| offsets.position(*end) < offsets.record(*end))
     }
 }
 
@@ -79,8 +88,8 @@ impl Gateway {
         Ok(tables.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))).collect())
     }
 
-    /// For these groups' offsets on deleted tables, the tables that have those names now. A group resumes
-    /// there with its old offset, which is refused, until it has committed another.
+    /// For these groups' offsets on deleted tables, the tables that have those names now. A group is
+    /// refused there until it has committed an offset.
     pub(crate) async fn successors(&self, groups: &[&str]) -> Result<BTreeMap<StreamId, StreamId>> {
         let deleted = |state: &State| {
             let streams = groups.iter().flat_map(|group| state.offsets_of(group));
@@ -92,4 +101,12 @@ impl Gateway {
         let all = names.into_iter().filter_map(|(old, name)| Some((old, catalog.find(&name)?)));
         Ok(all.filter(|(_, new)| table_shift(catalog, *new).is_some()).collect())
     }
+}
+
+fn refusal(table: &str, offset: &str) -> Failure {
+    let detail = format!(
+        "{offset} in table {table:?} is from before it was replaced or restored. The consumer must \
+         discard its rows, and start at the earliest offset"
+    );
+    Failure::new(Kafka::PolicyViolation, detail)
 }

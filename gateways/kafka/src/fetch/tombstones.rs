@@ -1,8 +1,8 @@
 //! Holds a table's consumers before a truncate until its rows have tombstones (I43).
 
-use core::cell::{Cell, RefCell};
+use core::cell::RefCell;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use client::internal::{Served, write_tombstones};
@@ -14,6 +14,8 @@ use crate::state::Store;
 
 /// Each attempt reads the whole table.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// They share the memory of one compaction.
+const WRITERS_MAX: usize = 4;
 
 pub(crate) struct Truncates {
     store: Rc<Store>,
@@ -21,20 +23,17 @@ pub(crate) struct Truncates {
     settings: Compaction,
     /// The truncates below the offset have their tombstones through the version.
     written: RefCell<BTreeMap<StreamId, (Offset, Version)>>,
-    /// One table at a time bounds the memory.
-    is_writing: Cell<bool>,
+    writing: RefCell<BTreeSet<StreamId>>,
+    /// Those whose last attempt has just failed. They leave their turn to the others.
+    delayed: RefCell<BTreeSet<StreamId>>,
 }
 
 impl Truncates {
     pub(crate) fn new(store: Rc<Store>, ranges: Rc<Ranges>, knobs: &Knobs) -> Rc<Self> {
-        let settings = Compaction::within(knobs);
-        Rc::new(Self {
-            store,
-            ranges,
-            settings,
-            written: RefCell::default(),
-            is_writing: false.into(),
-        })
+        let mut settings = Compaction::within(knobs);
+        settings.key_bytes_max /= WRITERS_MAX;
+        let (written, writing, delayed) = Default::default();
+        Rc::new(Self { store, ranges, settings, written, writing, delayed })
     }
 
     /// Whether the range has the tombstones of the truncate at `offset`. If they may be missing, it starts to
@@ -48,7 +47,9 @@ impl Truncates {
         if let Some((_, version)) = self.written.borrow().get(&table).filter(|of| offset < of.0) {
             return range.version >= *version;
         }
-        if !self.is_writing.replace(true) {
+        let has_turn =
+            self.writing.borrow().len() < WRITERS_MAX && !self.delayed.borrow().contains(&table);
+        if has_turn && self.writing.borrow_mut().insert(table) {
             self.store.runtime.spawn(Box::pin(self.clone().write(range.clone(), offset)));
         }
         false
@@ -68,15 +69,18 @@ impl Truncates {
             after: range.state.trimmed_through,
             offsets: range.state.first_offset..end,
         };
-        match write_tombstones(&self.store.session, &served, &self.settings).await {
+        let outcome = write_tombstones(&self.store.session, &served, &self.settings).await;
+        self.writing.borrow_mut().remove(&table);
+        match outcome {
             Ok(version) => drop(self.written.borrow_mut().insert(table, (end, version))),
             // The next fetch has the newer snapshot.
             Err(error) if error.code() == Code::Trimmed => self.ranges.forget(table),
             Err(error) => {
                 tracing::warn!(code = "kafka_tombstones_delayed", %table, "{error}");
+                self.delayed.borrow_mut().insert(table);
                 self.store.runtime.sleep(RETRY_DELAY).await;
+                self.delayed.borrow_mut().remove(&table);
             }
         }
-        self.is_writing.set(false);
     }
 }

@@ -16,7 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::membership::Outcome;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, loading_status};
-use crate::fetch::Epochs;
+use crate::fetch::{Epochs, REFUSED_OFFSET};
 use crate::state::rows::OffsetRow;
 use crate::state::{State, Stored};
 use crate::wire::string;
@@ -117,16 +117,13 @@ fn offsets(
             return Err(Kafka::UnstableOffsetCommit.code());
         }
         let (committed_on, stored) = *offsets.get(&stream).ok_or(0_i16)?;
-        let refused = match committed_on == stream {
-            true => state.lost_offset(stream, stored),
-            false => Some(stored.row.offset),
-        };
+        let is_refused = committed_on != stream || state.is_restored(stream, stored);
         // A consumer would wait forever for a higher epoch, which was copied from another cluster. With the
         // epoch of a refused offset, it would move to a valid one by itself.
-        let epoch =
-            Some(stored.row.leader_epoch).filter(|of| *of <= current_epoch && refused.is_none());
+        let epoch = Some(stored.row.leader_epoch).filter(|of| *of <= current_epoch && !is_refused);
+        let offset = if is_refused { REFUSED_OFFSET } else { state.resume_offset(stream, stored) };
         Ok(message!(Fetched {
-            committed_offset: refused.unwrap_or_else(|| state.resume_offset(stream, stored)),
+            committed_offset: offset,
             committed_leader_epoch: epoch.unwrap_or(-1),
             metadata: StrBytes::from_utf8(stored.row.metadata.clone()).ok()
         }))

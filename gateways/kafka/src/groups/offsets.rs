@@ -24,6 +24,7 @@ use super::membership::Outcome;
 use super::{NAME_BYTES_MAX, check_name, identity};
 use crate::delayed::{OffsetCommits, OffsetKey};
 use crate::error::{Kafka, Result, group_status};
+use crate::fetch::REFUSED_OFFSET;
 use crate::offset_map::OffsetMap;
 use crate::state::rows::{GroupRow, OffsetRow, Phase};
 use crate::state::{Changes, Priority, State, Stored};
@@ -165,6 +166,9 @@ impl OffsetRow {
         let metadata = metadata.cloned().unwrap_or_default().into_bytes();
         if metadata.len() > METADATA_BYTES_MAX {
             return Err(Kafka::OffsetMetadataTooLarge.into());
+        }
+        if offset == REFUSED_OFFSET {
+            return Err(Kafka::PolicyViolation.into());
         }
         Ok(Self { offset, leader_epoch, metadata })
     }
