@@ -186,6 +186,20 @@ fn an_old_client_is_refused_a_typed_table() {
 }
 
 #[test]
+#[ignore = "needs 0.4.0; run by scripts/upgrade"]
+fn an_old_client_cannot_resume_in_a_replaced_table() {
+    let nodes = &mut Deployment::new(1);
+    nodes.start_all().unwrap();
+    nodes.cli(&["table", "create", "t"]).unwrap();
+    nodes.cli(&["table", "put", "t", "old", "v"]).unwrap();
+    let applied = nodes.cli(&["pull", "t"]).unwrap()[0]["version"].as_u64().unwrap();
+    nodes.cli(&["stream", "delete", "t"]).unwrap();
+    nodes.cli(&["table", "create", "t"]).unwrap();
+    nodes.client = old_binary();
+    assert_error(pull(nodes, "t", applied).map(drop), "unknown_stream");
+}
+
+#[test]
 #[ignore = "needs an earlier release; run by scripts/upgrade"]
 fn time_slices_are_exact_on_old_servers_and_on_their_segments() {
     let nodes = &mut Deployment::new(1);

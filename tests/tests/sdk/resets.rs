@@ -191,6 +191,33 @@ fn a_running_consumer_gets_a_reset_and_no_other_record_twice() {
 }
 
 #[test]
+fn a_consumer_by_prefix_outlasts_the_deletion_of_one_table_after_another() {
+    with_node(async |_, db| {
+        let mut tables = Vec::new();
+        for number in 0..24 {
+            tables.push(db.table(&format!("t{number}")).await.unwrap());
+            put(&db, &tables[number], "k", "1").await;
+        }
+        let mut subscription =
+            db.subscribe_with("c", &[], options().prefix("t").deliver_resets()).await.unwrap();
+        let mut copy = Replica::default();
+        copy.follow(&db, &mut subscription).await.unwrap();
+        let delete = async {
+            for table in &tables[1..] {
+                db.delete(table.stream()).await.unwrap();
+            }
+        };
+        let consume = async {
+            while copy.keys() != "t0/k" {
+                copy.apply(subscription.next_batch().await.unwrap());
+                subscription.checkpoint(copy.through).await.unwrap();
+            }
+        };
+        join(delete, consume).await;
+    });
+}
+
+#[test]
 fn resets_need_all_rows() {
     with_node(async |_, db| {
         let table = db.table("t").await.unwrap();

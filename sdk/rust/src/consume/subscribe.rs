@@ -28,7 +28,7 @@ const WATERMARK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 #[must_use]
 pub struct SubscribeOptions {
     start: Start,
-    prefix: Option<String>,
+    pub(super) prefix: Option<String>,
     watermarks: Option<Duration>,
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
@@ -97,12 +97,11 @@ impl Database {
         streams: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
-        let opened = self
-            .open_subscription(Some(consumer), streams, options.clone(), Opener::Consumer)
-            .await?;
         let subscription = match options.on_reset {
-            OnReset::Fail => Subscription::new(opened),
-            OnReset::Deliver => Resumer::start(opened, streams, options),
+            OnReset::Fail => Subscription::new(
+                self.open_subscription(Some(consumer), streams, options, Opener::Consumer).await?,
+            ),
+            OnReset::Deliver => Box::pin(Resumer::open(self, consumer, streams, options)).await?,
         };
         self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await;
         Ok(subscription)

@@ -98,6 +98,23 @@ fn a_consumer_that_takes_resets_ends_with_the_restored_rows() {
 }
 
 #[test]
+fn a_table_that_is_deleted_after_the_restore_is_reset_for_a_lost_position() {
+    let scratch = Scratch::new();
+    let node = start_with_rows(&scratch);
+    scratch.back_up(&node);
+    lose_rows(&node);
+    run(async {
+        let (mut copy, options) = (Replica::default(), options().prefix("t").deliver_resets());
+        copy.catch_up(&connect(&node).await, "c", &[], options.clone()).await.unwrap();
+        let node = scratch.restore("new", None);
+        node.cli(&["stream", "delete", "t"]);
+        let options = options.start(Start::After(copy.through));
+        copy.catch_up(&connect(&node).await, "c", &[], options).await.unwrap();
+        assert_eq!(copy.keys(), "");
+    });
+}
+
+#[test]
 fn a_kafka_consumer_of_a_table_is_refused_until_it_starts_over_or_the_restore_is_accepted() {
     let scratch = Scratch::new();
     let node = start_with_rows(&scratch);
@@ -121,7 +138,10 @@ fn a_kafka_consumer_of_a_table_is_refused_until_it_starts_over_or_the_restore_is
     }
     assert_eq!(Consumer::default().read(&mut wire).unwrap(), ["a", "b", "c", "d"]);
 
+    // What the group was given can be neither stored nor fetched, or it would skip the restored records.
     node.cli(&["cluster", "accept-restore"]);
+    assert_eq!(wire.commit_offset("t", of_group.position), Kafka::PolicyViolation.code());
+    assert_eq!(of_group.read(&mut wire), Err(Kafka::PolicyViolation.code()));
     assert_eq!(committed_offset(&mut wire), 2);
     assert_eq!(consumer.read(&mut wire).unwrap(), ["b", "c", "d", "lost"]);
 }

@@ -50,3 +50,38 @@ pub(super) fn check_cursors(catalog: &Catalog, request: &CommitRequest) -> Resul
     }
     Ok(())
 }
+
+#[test]
+fn only_a_subscription_from_before_the_restore_is_refused_and_only_in_a_table() {
+    use common::catalog::Fork;
+    use common::internal::SubscriptionId;
+    use common::message::{CommitKind, SectionEntry};
+    use common::retention::Cursor;
+    use common::{RequestId, Version};
+
+    let (mut catalog, table, plain) = (Catalog::default(), StreamId(16), StreamId(17));
+    catalog.apply(&catalog.creation_of_kind("t", table, Kind::Table)).unwrap();
+    catalog.apply(&catalog.creation("e", plain)).unwrap();
+    let fork = Fork::new(Version(50), Version(900));
+    catalog.apply(&fork.records(catalog.clone(), catalog.next_id())[0]).unwrap();
+    let is_refused = |catalog: &Catalog, (stream, began, through)| {
+        let id =
+            SubscriptionId { main: stream, has_prefix: false, selection: 0, began: Version(began) };
+        let change =
+            Change::cursor(stream, "c", Cursor::on_snapshot(Version(through), Version::ZERO));
+        let tags = CursorTags { subscription: Some(id), ..CursorTags::default() };
+        let (mut request, mut encoded) =
+            (CommitRequest::empty(CommitKind::User, RequestId(1)), bytes::BytesMut::new());
+        tags.add_to(change.to_record()).encode(&mut encoded);
+        let bytes = encoded.len() as u32;
+        request.sections.push(SectionEntry { stream: StreamId::RETENTION, record_count: 1, bytes });
+        request.payload = encoded.freeze().into();
+        check_cursors(catalog, &request).is_err()
+    };
+    let writes = [(table, 10, 40), (table, 10, 50), (table, 950, 40), (plain, 10, 40)];
+    assert_eq!(writes.map(|write| is_refused(&catalog, write)), [true, false, false, false]);
+    let acceptance =
+        catalog.creation_of_kind(&fork.acceptance_name(), catalog.next_id(), Kind::Internal);
+    catalog.apply(&acceptance).unwrap();
+    assert!(!is_refused(&catalog, writes[0]));
+}

@@ -34,23 +34,32 @@ pub(super) struct Reset {
     restarted: BTreeSet<StreamId>,
 }
 
+/// A position that a restore has lost.
+pub(super) struct Lost {
+    restored: Version,
+    error: Error,
+}
+
 impl OnReset {
     /// Whether the deletion of such a stream can be an error.
     pub(super) fn checks(self, kind: Kind) -> bool {
         self == Self::Fail || kind != Kind::Table
     }
 
-    /// The error of a position that a restore has lost, if a reset may replace it.
+    /// Whether a restore has lost the position, if a reset may replace it.
     pub(super) async fn lost_position(
         self,
         db: &Database,
         position: Version,
-    ) -> Result<Option<Error>> {
+    ) -> Result<Option<Lost>> {
         if self == Self::Fail || position == Version::ZERO {
             return Ok(None);
         }
-        let checked = db.look_up(vec![Selector::Last]).await?.check_position(position);
-        Ok(checked.err().map(|refusal| client::Error::from(refusal).into()))
+        let catalog = db.look_up(vec![Selector::Last]).await?;
+        Ok(catalog.forks().find_map(|fork| {
+            let error = client::Error::from(fork.check_position(position).err()?).into();
+            Some(Lost { restored: fork.restored, error })
+        }))
     }
 }
 
@@ -60,16 +69,19 @@ impl Reset {
         cursors: &Cursors,
         streams: &[&Stream],
         prefix: Option<&str>,
-        (given, lost): (Version, Option<Error>),
+        (given, lost): (Version, Option<Lost>),
     ) -> Result<Self> {
         let (db, mut reset) = (&cursors.db, Self::default());
         let tables = Vec::from_iter(streams.iter().copied().filter(|of| of.is_table()));
-        if let Some(error) = lost {
+        if let Some(Lost { restored, error }) = lost {
             // Nothing takes back the lost records of a plain stream.
             if tables.len() < streams.len() {
                 return Err(error);
             }
             tables.iter().for_each(|table| reset.restart(table));
+            if let Some(prefix) = prefix {
+                reset.add_deleted(db, prefix, restored).await?;
+            }
             return Ok(reset);
         }
         let has_cursors = given == Version::ZERO && !cursors.name().is_empty();
@@ -165,23 +177,33 @@ impl Reset {
 
     /// The tables under a prefix that have no successor.
     async fn add_deleted(&mut self, db: &Database, prefix: &str, position: Version) -> Result<()> {
-        let mut deleted = db.deleted_under(prefix, position).await?;
-        deleted.retain(|_, of| of.kind == Kind::Table && !self.names.contains(&of.name));
-        let ids = Vec::from_iter(deleted.keys().copied());
-        let mut deletions = db.retrying(|| db.0.session.deletions(ids.clone())).await?;
-        deletions.retain(|_, deletion| *deletion > position);
-        if deletions.is_empty() {
+        let mut deleted = deleted_tables(db, prefix, position).await?;
+        deleted.retain(|(name, _)| !self.names.contains(name));
+        if deleted.is_empty() {
             return Ok(());
         }
-        let names = deletions.keys().map(|id| Selector::Name(deleted[id].name.clone()));
-        let live = db.look_up(names.collect()).await?;
-        for (id, deletion) in deletions {
-            let name = &deleted[&id].name;
-            if live.find(name).is_none_or(|id| live.kind(id) != Some(Kind::Table)) {
-                self.names.insert(name.clone());
+        let live =
+            db.look_up(deleted.iter().map(|of| Selector::Name(of.0.clone())).collect()).await?;
+        for (name, deletion) in deleted {
+            if live.find(&name).is_none_or(|id| live.kind(id) != Some(Kind::Table)) {
+                self.names.insert(name);
                 self.whole_from = self.whole_from.max(deletion);
             }
         }
         Ok(())
     }
+}
+
+/// The names and deletions of the tables under `prefix` that were deleted after a version.
+async fn deleted_tables(
+    db: &Database,
+    prefix: &str,
+    after: Version,
+) -> Result<Vec<(String, Version)>> {
+    let mut deleted = db.deleted_under(prefix, after).await?;
+    deleted.retain(|_, of| of.kind == Kind::Table);
+    let ids = Vec::from_iter(deleted.keys().copied());
+    let deletions = db.retrying(|| db.0.session.deletions(ids.clone())).await?;
+    let later = deletions.into_iter().filter(|(_, deletion)| *deletion > after);
+    Ok(later.filter_map(|(id, deletion)| Some((deleted.remove(&id)?.name, deletion))).collect())
 }

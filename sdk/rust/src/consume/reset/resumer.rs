@@ -7,7 +7,7 @@ use common::catalog::Kind;
 use common::internal::Selector;
 use futures_util::stream;
 
-use super::OnReset;
+use super::{OnReset, deleted_tables};
 use crate::consume::cursors::{AFTER_DELETION, Cursors};
 use crate::consume::subscribe::{Opened, Opener};
 use crate::{
@@ -37,21 +37,23 @@ struct Told {
 }
 
 impl Resumer {
-    pub(in crate::consume) fn start(
-        opened: Opened,
+    pub(in crate::consume) async fn open(
+        db: &Database,
+        consumer: &str,
         listed: &[&Stream],
         options: SubscribeOptions,
-    ) -> Subscription {
+    ) -> Result<Subscription> {
+        let opened = open(db, consumer, listed, &options, Opener::Consumer).await?;
         let mut told = Told::default();
         told.streams.extend(opened.streams.iter().map(Stream::id));
         told.note_opened(&opened);
         let listed = listed.iter().map(|stream| (*stream).clone()).collect();
-        Subscription::new(opened).wrap(|pull, checkpointer| {
+        Ok(Subscription::new(opened).wrap(|pull, checkpointer| {
             let resumer = Box::new(Self { listed, options, checkpointer, pull, told });
             stream::try_unfold(resumer, |mut resumer| async move {
                 Ok(resumer.next().await?.map(|batch| (batch, resumer)))
             })
-        })
+        }))
     }
 
     async fn next(&mut self) -> Result<Option<Batch>> {
@@ -85,13 +87,12 @@ impl Resumer {
         });
         let deadline = db.deadline(db.0.limits.timeout);
         loop {
-            let open = async {
+            let attempt = async {
                 self.find_tables(db).await?;
                 let listed = Vec::from_iter(&self.listed);
-                db.open_subscription(Some(cursors.name()), &listed, options.clone(), Opener::Itself)
-                    .await
+                open(db, cursors.name(), &listed, &options, Opener::Itself).await
             };
-            let error = match open.await {
+            let error = match attempt.await {
                 Err(error) if error.code() == Code::UnknownStream => error,
                 opened => return opened,
             };
@@ -163,6 +164,31 @@ impl Told {
         batch.may_be_partial |= batch.version < self.whole_from;
         self.commit_time = batch.commit_time;
         batch
+    }
+}
+
+/// Starts over if a table under the prefix is deleted after it was listed.
+async fn open(
+    db: &Database,
+    consumer: &str,
+    listed: &[&Stream],
+    options: &SubscribeOptions,
+    opener: Opener,
+) -> Result<Opened> {
+    let deadline = db.deadline(db.0.limits.timeout);
+    loop {
+        let began = db.latest_version().await?;
+        let error =
+            match db.open_subscription(Some(consumer), listed, options.clone(), opener).await {
+                Err(error) if AFTER_DELETION.contains(&error.code()) => error,
+                opened => return opened,
+            };
+        let Some(prefix) = options.prefix.as_ref().filter(|_| db.0.clock.now() < deadline) else {
+            return Err(error);
+        };
+        if deleted_tables(db, prefix, began).await?.is_empty() {
+            return Err(error);
+        }
     }
 }
 
