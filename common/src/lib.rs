@@ -80,11 +80,15 @@ pub mod internal {
     pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
     pub use crate::data::catalog::replica::CatalogReplica;
     pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
+    pub use crate::data::codec::{KeyCodec, StoredKey};
     pub use crate::data::packed::event_times::event_times;
     pub use crate::data::packed::kafka::{has_kafka_batches, kafka_batches, pack_kafka};
     pub use crate::data::retention::history::History;
     pub use crate::data::retention::replica::LedgerReplica;
     pub use crate::data::retention::tags::{CursorTags, SubscriptionId, is_last_floor, last_floor};
+    pub use crate::data::schema::column_list::{ColumnList, ColumnTokens, Declaration};
+    pub use crate::data::schema::type_name::{Spelling, TypeName};
+    pub use crate::data::schema::value::{Literal, Value};
     pub use crate::data::{change, kafka_batch};
     pub use crate::message::catalog::{LOOKUP_STREAMS_MAX, Selector};
     pub use crate::message::copy::TrimStamp;

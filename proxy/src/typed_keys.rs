@@ -3,6 +3,7 @@
 //! The low-level client knows no schemas. No stored key starts with `[`, so such a range would never
 //! conflict with a row (I17).
 
+use bytes::Bytes;
 use common::catalog::Catalog;
 use common::message::CommitRequest;
 use common::table::{conflict_key, stream_of_conflict_key};
@@ -40,10 +41,10 @@ fn stored(
     range: KeyRange<'_>,
 ) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
     let (table, _) = json_key(range.begin)?;
-    let schema = catalog.key_schema(table)?;
+    let codec = Some(catalog.codec(table)).filter(|codec| codec.is_typed())?;
     let convert = |bound: &[u8]| {
         let (_, json) = json_key(bound).filter(|(stream, _)| *stream == table)?;
-        let key = conflict_key(table, &schema.stored_bound(json).ok()?);
+        let key = codec.store_bound(Bytes::copy_from_slice(json)).ok()?.conflict_key(table);
         (key.len() as u64 <= knobs.key_bytes_max).then_some(key)
     };
     let RangeEnd::Before(end) = range.end else { return Some((convert(range.begin)?, None)) };

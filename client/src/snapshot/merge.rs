@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use common::internal::change::{Change, Columns, PARTIAL};
+use common::internal::change::{Change, Columns, is_partial_header};
 use common::record::{Op, RecordRef, encode_fields};
 
 use super::keys::entry_bytes;
@@ -62,7 +62,7 @@ impl Merger {
         if is_first {
             return Merged::Unchanged;
         }
-        let is_kept = |name: &[u8]| !row.is_whole || name != PARTIAL.0.as_bytes();
+        let is_kept = |name: &[u8]| !row.is_whole || !is_partial_header(name);
         let headers = Vec::from_iter(record.headers().filter(|(name, _)| is_kept(name)));
         let (mut encoded, value) = (BytesMut::new(), row.columns.to_json());
         encode_fields(

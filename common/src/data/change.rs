@@ -209,6 +209,18 @@ pub fn put_with_ttl(key: Bytes, row: Bytes, ttl_ms: u64) -> Record {
     Record { headers: vec![(TTL.into(), ttl_ms.to_string().into())], ..Record::put(key, row) }
 }
 
+/// Whether the header of this name makes a put partial.
+#[must_use]
+pub fn is_partial_header(name: &[u8]) -> bool {
+    name == PARTIAL.0.as_bytes()
+}
+
+/// Whether the header of this name is a row's time to live.
+#[must_use]
+pub fn is_ttl_header(name: &[u8]) -> bool {
+    name == TTL.as_bytes()
+}
+
 /// Merges the columns of `update` over `previous`. Values are copied as text, so numbers stay exact.
 /// Returns `None` unless both are JSON objects.
 #[must_use]

@@ -3,6 +3,7 @@
 pub mod ages;
 pub mod catalog;
 pub mod change;
+pub(crate) mod codec;
 pub(crate) mod cover;
 pub(crate) mod filter;
 pub(crate) mod id_scope;

@@ -105,11 +105,9 @@ impl<'a> Changes<'a> {
         let mut spellings = BTreeMap::new();
         for (name, key) in keys {
             let table = gateway.table(name).await?;
-            let Some(schema) = table.stream().key_schema() else { continue };
-            let earlier = schema
-                .stored_key(key)
-                .ok()
-                .and_then(|stored| spellings.insert((name, stored), key));
+            let codec = Some(table.stream().codec()).filter(|codec| codec.is_typed());
+            let stored = codec.and_then(|codec| codec.store(key.clone()).ok());
+            let earlier = stored.and_then(|stored| spellings.insert((name, stored), key));
             if let Some(other) = earlier.filter(|other| *other != key) {
                 let [one, other] = [key, other].map(|key| key.escape_ascii());
                 return Err(malformed(format!(

@@ -2,6 +2,7 @@
 //! of an interactive transaction's work. Only its commit counts (I29).
 
 use bytes::Bytes;
+use common::internal::StoredKey;
 use common::message::Row;
 use millrace_client::gateway::DirectAttempt;
 use millrace_client::{Committed, Result, Table};
@@ -23,8 +24,7 @@ const RESULTS_BYTES_MAX: usize = 8 << 10;
 
 struct Get<'a> {
     table: Table,
-    /// As it is stored.
-    key: Bytes,
+    key: StoredKey,
     /// `None` if the row is a result.
     test: Option<Test<'a>>,
 }
@@ -60,9 +60,11 @@ impl Gateway {
         }
         let mut attempt = DirectAttempt::begin(&self.db)?;
         let mut gets = self.gets_of(request).await?;
-        gets.extend(row.map(|row| Get {
+        let with_key = |row: &OutcomeRow| row.table.stream().stored_key(row.key.clone());
+        let row = row.zip(row.map(with_key).transpose().ok()?);
+        gets.extend(row.clone().map(|(row, key)| Get {
             table: row.table.clone(),
-            key: row.key.clone(),
+            key,
             test: Some(Test::Exists(false)),
         }));
         gets.iter().try_for_each(|get| attempt.depend_on(&get.table, &get.key)).ok()?;
@@ -72,8 +74,8 @@ impl Gateway {
         let mut results: Vec<_> = found.ok()?.into_iter().collect::<Option<_>>()?;
         results.truncate(reads.len());
         let outcome = WriteResponse { committed: true, results, ..<_>::default() };
-        if let Some(row) = row {
-            attempt.write(&row.table, row.key.clone(), Some(row.value(&outcome).into()));
+        if let Some((row, key)) = row {
+            attempt.write(&row.table, key, Some(row.value(&outcome).into()));
         }
         Some((attempt, outcome))
     }
@@ -129,7 +131,7 @@ impl Gateway {
         Some(())
     }
 
-    async fn stored_key(&self, table: &str, key: &Bytes) -> Option<(Table, Bytes)> {
+    async fn stored_key(&self, table: &str, key: &Bytes) -> Option<(Table, StoredKey)> {
         let table = self.table(table).await.ok()?;
         table.stream().stored_key(key.clone()).ok().map(|key| (table, key))
     }

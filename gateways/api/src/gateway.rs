@@ -78,7 +78,7 @@ impl Gateway {
             }
             // A cached table may have had another key.
             Err(error) if error.code() == Code::SchemaMismatch && !error.is_outcome_unknown() => {
-                self.state().streams.retain(|_, stream| stream.key_schema().is_none());
+                self.state().streams.retain(|_, stream| !stream.codec().is_typed());
                 call().await
             }
             result => result,

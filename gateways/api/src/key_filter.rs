@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use millrace_client::{Delivered, Result, Schema, StreamId};
+use common::catalog::Kind;
+use common::internal::KeyCodec;
+use millrace_client::{Delivered, Result, Schema, Stream, StreamId};
 
 use crate::malformed;
 use crate::v1::PullRequest;
@@ -26,11 +28,19 @@ impl KeyFilter {
         Ok(Some(Self { wanted, is_prefix, typed: BTreeMap::new() }))
     }
 
+    /// Refuses a whole key that none of the streams can have. It would match nothing, without a word.
+    pub(crate) fn check(&self, streams: &[Stream]) -> Result<()> {
+        let stored = streams.iter().map(|of| of.stored_key(self.wanted.clone()).map(drop));
+        stored.filter(|_| !self.is_prefix).reduce(Result::or).unwrap_or(Ok(()))
+    }
+
     pub(crate) fn note_schema(&mut self, stream: StreamId, schema: &Schema) {
-        if schema.is_typed
-            && let Ok(stored) = schema.stored_bound(&self.wanted)
+        let codec = KeyCodec::new(Kind::Table, Some(schema));
+        self.typed.remove(&stream);
+        if codec.is_typed()
+            && let Ok(stored) = codec.store_bound(self.wanted.clone())
         {
-            let json = common::schema::key::to_json(&stored);
+            let json = codec.show(stored.into());
             self.typed.insert(stream, json.slice(..json.len().saturating_sub(1)));
         }
     }

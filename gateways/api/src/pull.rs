@@ -119,6 +119,9 @@ impl Gateway {
             options
         };
         let streams = self.db.find_readable(&request.streams).await?;
+        if let (Some(keys), None) = (&keys, &request.prefix) {
+            keys.check(&streams)?;
+        }
         // Other pulls would have to read the catalog in vain.
         let annotates = request.annotate
             || request.prefix.is_some()

@@ -170,11 +170,11 @@ impl Gateway {
             ));
         }
         let keys = match keys {
-            ReadRange::Key(key) => ReadRange::Key(table.stream().stored_key(key)?),
+            ReadRange::Key(key) => ReadRange::Key(table.stream().stored_key(key)?.into()),
             ReadRange::Between(begin, end) => {
                 // Read returns stored bounds, but a caller may write its own as JSON.
                 let stored = |bound: millrace_client::Bytes| match bound.starts_with(b"[") {
-                    true => table.stream().stored_bound(bound),
+                    true => table.stream().stored_bound(bound).map(Into::into),
                     false => Ok(bound),
                 };
                 let begin = stored(begin)?;
@@ -222,11 +222,11 @@ fn declare_page(
 
 pub(crate) fn encode_rows(table: &Table, rows: impl IntoIterator<Item = Row>) -> QueryResult {
     let rows = rows.into_iter().map(|Row { key, value, position, .. }| v1::Row {
-        key: table.stream().shown_key(key),
+        key: table.stream().codec().show(key),
         value,
         position: position_text(position),
     });
-    let is_typed = table.stream().key_schema().map(|_| true);
+    let is_typed = table.stream().codec().is_typed().then_some(true);
     QueryResult { rows: rows.collect(), is_typed, ..<_>::default() }
 }
 

@@ -27,9 +27,9 @@ impl<'a> Selection<'a> {
         let stream = table.stream();
         let [prefix, begin, end] = match self {
             Self::Key(key) => return Ok(RowQuery::key(&stream.stored_key(key.clone())?)),
-            Self::Range(all) => {
-                all.map(|of| of.clone().map(|of| stream.stored_bound(of)).transpose())
-            }
+            Self::Range(all) => all.map(|of| {
+                of.clone().map(|of| stream.stored_bound(of).map(Bytes::from)).transpose()
+            }),
         };
         let all = Range::prefix(prefix?.unwrap_or_default()).query()?;
         let begin = all.begin.max(begin?.unwrap_or_default());

@@ -12,6 +12,10 @@ use common::message::{ReadRows, Rows};
 use common::record::{Op, Record};
 use futures_util::future::BoxFuture;
 
+pub use common::internal::{
+    ColumnList, ColumnTokens, Declaration, Literal, Spelling, TypeName, Value,
+};
+
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
 pub use crate::retry::{Combiner, DirectAttempt, RemoteAttempt};
 pub use crate::schema::new_typed;
@@ -100,7 +104,7 @@ impl Database {
     /// and has the cluster follow the table for a row's TTL.
     pub async fn prepare_write(&self, table: &Table, mut record: Record) -> Result<Record> {
         if record.op != Op::Append {
-            record.key = table.stream.stored_key(record.key)?;
+            record.key = table.stream.stored_key(record.key)?.into();
         }
         if Change::of_owned(&record).ttl_ms().is_some() {
             table.enable_ttls(self).await?;

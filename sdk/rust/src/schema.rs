@@ -1,11 +1,10 @@
 //! Declaring and reading schemas, and the keys of typed tables.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::catalog::Kind;
-use common::internal::{Feature, NewStream, PropertyChange, Selector};
-use common::schema::key;
+use common::internal::{Feature, KeyCodec, NewStream, PropertyChange, Selector, StoredKey};
 
 use crate::{
     Bytes, Code, Database, Delivered, Error, Range, Result, Schema, Stream, StreamId, Table,
@@ -13,7 +12,7 @@ use crate::{
 
 /// The typed tables among a reader's streams.
 #[derive(Debug)]
-pub(crate) struct TypedTables(pub(crate) BTreeSet<StreamId>);
+pub(crate) struct TypedTables(pub(crate) BTreeMap<StreamId, Arc<Schema>>);
 
 impl Database {
     /// Opens a typed table, or creates it. Its keys are JSON arrays in the order of their values, and its
@@ -91,11 +90,6 @@ pub fn new_typed(name: &str, kind: Kind, schema: &Schema) -> Result<NewStream> {
 
 #[doc(hidden)]
 impl Stream {
-    /// The schema of a typed table.
-    pub fn key_schema(&self) -> Option<&Schema> {
-        self.known_schema().filter(|of| of.is_typed && self.is_table())
-    }
-
     /// Checks that it is typed, and takes all rows of `schema`.
     pub fn check_takes(&self, schema: &Schema) -> Result<()> {
         let problem = match self.known_schema().filter(|of| of.is_typed) {
@@ -106,46 +100,47 @@ impl Stream {
         Err(Error::new(Code::SchemaMismatch, format!("{:?} {problem}", self.name)))
     }
 
-    pub fn stored_key(&self, key: Bytes) -> Result<Bytes> {
-        self.encode(key, Schema::stored_key)
+    pub fn codec(&self) -> KeyCodec<'_> {
+        KeyCodec::new(self.kind, self.known_schema())
     }
 
-    pub fn stored_bound(&self, bound: Bytes) -> Result<Bytes> {
-        self.encode(bound, Schema::stored_bound)
+    /// Like [`KeyCodec::store`], with the table's name in the error.
+    pub fn stored_key(&self, key: Bytes) -> Result<StoredKey> {
+        self.codec().store(key).map_err(|refusal| self.named(&refusal))
     }
 
-    pub fn shown_key(&self, stored: Bytes) -> Bytes {
-        if self.key_schema().is_some() { key::to_json(&stored) } else { stored }
+    /// Like [`KeyCodec::store_bound`], with the table's name in the error.
+    pub fn stored_bound(&self, bound: Bytes) -> Result<StoredKey> {
+        self.codec().store_bound(bound).map_err(|refusal| self.named(&refusal))
     }
 
     pub(crate) fn stored_range(&self, range: &Range) -> Result<Range> {
-        let end = range.end.clone().map(|end| self.stored_bound(end)).transpose();
-        Ok(Range { begin: self.stored_bound(range.begin.clone())?, end: end?, ..*range })
+        let stored = |bound: &Bytes| self.stored_bound(bound.clone()).map(Bytes::from);
+        Ok(Range {
+            begin: stored(&range.begin)?,
+            end: range.end.as_ref().map(stored).transpose()?,
+            ..*range
+        })
     }
 
-    fn encode(
-        &self,
-        key: Bytes,
-        encode: fn(&Schema, &[u8]) -> Result<Bytes, common::Refusal>,
-    ) -> Result<Bytes> {
-        let Some(schema) = self.key_schema() else { return Ok(key) };
-        encode(schema, &key)
-            .map_err(|of| Error::new(of.code(), format!("{}: {}", self.name, of.detail)))
+    fn named(&self, refusal: &common::Refusal) -> Error {
+        Error::new(refusal.code(), format!("{}: {}", self.name, refusal.detail))
     }
 }
 
 impl TypedTables {
     pub(crate) fn among(streams: &[&Stream]) -> Self {
-        Self(streams.iter().filter(|of| of.key_schema().is_some()).map(|of| of.id).collect())
+        let typed = streams.iter().filter(|of| of.codec().is_typed());
+        Self(typed.filter_map(|of| Some((of.id, of.schema.clone()?))).collect())
     }
 
     pub(crate) fn show_keys(&self, records: &mut [Delivered]) {
         if self.0.is_empty() {
             return;
         }
-        for Delivered { record, .. } in records.iter_mut().filter(|of| self.0.contains(&of.stream))
-        {
-            record.key = key::to_json(&record.key);
+        for Delivered { stream, record, .. } in records {
+            let codec = KeyCodec::new(Kind::Table, self.0.get(stream).map(|of| &**of));
+            record.key = codec.show(core::mem::take(&mut record.key));
         }
     }
 }

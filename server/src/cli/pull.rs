@@ -6,7 +6,8 @@ mod interrupt;
 mod pipe;
 mod reverse;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
@@ -14,9 +15,10 @@ use cli_support::stream_argument::StreamArgument;
 use cli_support::{escape, units};
 use client::internal::check_tables_not_replaced;
 use client::{Client, Delivered, PullFrom};
-use common::internal::Selector;
+use common::catalog::Kind;
+use common::internal::{KeyCodec, Selector};
 use common::message::StreamState;
-use common::schema::key;
+use common::schema::Schema;
 use common::{Filter, Offset, StreamId, TimeKind, TimeRange, Version};
 use ingest::import::parse_time_us;
 use millrace_client::gateway::{incomplete_topic_warning, incomplete_topics};
@@ -185,7 +187,7 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
             }
         };
         let typed =
-            if shortage.is_none() { typed_tables(&client, &names).await? } else { BTreeSet::new() };
+            if shortage.is_none() { typed_tables(&client, &names).await? } else { BTreeMap::new() };
         let pipe = Pipe::of_stdout().filter(|_| cursor.is_some());
         let mut printer =
             Printer { args, output, client, names, typed, cursor, pipe, first_offset, count: 0 };
@@ -227,11 +229,11 @@ async fn look_up<'a>(
 async fn typed_tables(
     client: &Client,
     names: &BTreeMap<StreamId, &str>,
-) -> Result<BTreeSet<StreamId>> {
+) -> Result<BTreeMap<StreamId, Arc<Schema>>> {
     let catalog =
         client.handle().look_up(names.keys().copied().map(Selector::Id).collect()).await?;
     let named = names.keys().copied().filter(|id| catalog.name(*id) == Some(names[id]));
-    Ok(named.filter(|id| catalog.key_schema(*id).is_some()).collect())
+    Ok(named.filter_map(|id| Some((id, catalog.key_schema(id)?.clone()))).collect())
 }
 
 /// What the cursor releases by passing the records that exist now.
@@ -332,7 +334,7 @@ struct Printer<'a> {
     client: Client,
     names: BTreeMap<StreamId, &'a str>,
     /// The streams whose keys arrive in their stored form.
-    typed: BTreeSet<StreamId>,
+    typed: BTreeMap<StreamId, Arc<Schema>>,
     cursor: Option<(PullCursor, Interrupt)>,
     pipe: Option<Pipe>,
     /// The first version may have earlier records.
@@ -368,9 +370,8 @@ impl Printer<'_> {
                 for mut record in
                     batch.records()?.into_iter().filter(|of| of.offset >= first_offset)
                 {
-                    if self.typed.contains(&record.stream) {
-                        record.record.key = key::to_json(&record.record.key);
-                    }
+                    let schema = self.typed.get(&record.stream).map(|of| &**of);
+                    record.record.key = KeyCodec::new(Kind::Table, schema).show(record.record.key);
                     if !filter.matches_at(&record.record, batch.commit_time) {
                         continue;
                     }

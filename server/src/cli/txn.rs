@@ -239,9 +239,7 @@ impl Draft {
             };
             let mut covers_rows = false;
             for other in tables.iter().filter(|_| table.is_none()) {
-                if let Some(rows) =
-                    read.in_table(catalog.key_schema(*other).map(|schema| &**schema))
-                {
+                if let Some(rows) = read.in_table(catalog.codec(*other)) {
                     declare(Some(*other), &rows);
                     covers_rows = true;
                 }
@@ -256,9 +254,8 @@ impl Draft {
 
     /// Whether the script writes a row of the table that a `read` covers.
     fn updates(&self, catalog: &Catalog, table: StreamId) -> bool {
-        let schema = catalog.key_schema(table).map(|schema| &**schema);
         let reads = self.reads.iter().filter(|(table, _)| table.is_none());
-        reads.filter_map(|(_, read)| read.in_table(schema)).any(|rows| {
+        reads.filter_map(|(_, read)| read.in_table(catalog.codec(table))).any(|rows| {
             self.written.iter().any(|(stream, key)| *stream == table && rows.covers(key))
         })
     }
@@ -316,10 +313,8 @@ async fn find_row(client: &Client, name: &str, key: Vec<u8>) -> Result<(StreamId
     let missing = || Refusal::new(Code::UnknownStream, format!("no table is named {name:?}"));
     let table = client.handle().find_of_kind(name.to_owned(), Kind::Table).await?;
     let table = table.ok_or_else(missing)?;
-    match client.handle().look_up(vec![Selector::Id(table)]).await?.key_schema(table) {
-        Some(schema) => Ok((table, schema.stored_key(&key)?.into())),
-        None => Ok((table, key)),
-    }
+    let catalog = client.handle().look_up(vec![Selector::Id(table)]).await?;
+    Ok((table, catalog.codec(table).store(key.into())?.to_vec()))
 }
 
 /// Leaves out the tables that a policy forbids to read. One in which the script `updates` a key that it has

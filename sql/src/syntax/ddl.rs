@@ -1,12 +1,13 @@
 //! The grammar of CREATE, ALTER, DROP and TRUNCATE.
 
+use millrace_client::gateway::{ColumnList, ColumnTokens, Declaration};
 use sqlparser::ast::Expr;
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::tokenizer::Token;
 
 use super::Ddl;
 use super::parser::Parser;
-use crate::error::{Result, fail, unsupported};
+use crate::error::{Error, Result, fail, unsupported};
 use crate::table::Column;
 use crate::value::Type;
 
@@ -35,16 +36,10 @@ impl Parser<'_> {
     fn create(&mut self) -> Result<Ddl> {
         let if_not_exists = self.take("if not exists");
         let table = self.table()?;
-        let mut keys = Vec::new();
-        let mut columns = Vec::new();
-        self.parenthesized(|parser| {
-            if parser.primary_key()? {
-                keys.push(parser.parenthesized(Self::name)?);
-            } else {
-                columns.push(parser.column(&mut keys)?);
-            }
-            Ok(())
-        })?;
+        let mut list = ColumnList::default();
+        self.parenthesized(|parser| list.parse_item(parser))?;
+        let ColumnList { columns, keys } = list;
+        let columns = columns.into_iter().map(column).collect();
         if keys.len() > 1 {
             fail!("42P16", "multiple primary keys for table \"{table}\" are not allowed");
         }
@@ -65,44 +60,22 @@ impl Parser<'_> {
         if !self.take("add") {
             return unsupported(format!("ALTER TABLE {}", self.next_words()));
         }
-        if self.primary_key()? {
-            return Ok(Ddl::AddKey { table, key: self.parenthesized(Self::name)? });
-        }
-        self.take("column");
+        let mut list = ColumnList::default();
+        let is_column = self.take("column");
         let if_not_exists = self.take("if not exists");
-        let mut keys = Vec::new();
-        let column = self.column(&mut keys)?;
-        if column.not_null || column.default.is_some() || !keys.is_empty() {
-            return unsupported("ADD COLUMN with a default or a constraint");
+        match is_column || if_not_exists {
+            true => list.parse_column(self)?,
+            false => list.parse_item(self)?,
         }
-        Ok(Ddl::AddColumn { table, if_not_exists, column })
-    }
-
-    fn column(&mut self, keys: &mut Vec<Vec<String>>) -> Result<Column> {
-        let mut column =
-            Column::new(self.name()?, Type::from_sql(&self.tokens.parse_data_type()?)?);
-        loop {
-            if self.primary_key()? {
-                keys.push(vec![column.name.clone()]);
-            } else if self.take("not null") {
-                column.not_null = true;
-            } else if column.default.is_none() && self.take("default") {
-                // A whole expression would include a NOT NULL after it.
-                column.default = Some(
-                    self.tokens.parse_subexpr(PostgreSqlDialect {}.prec_value(Precedence::Is))?,
-                );
-            } else if !self.take("null") {
-                return Ok(column);
+        match list.columns.pop().map(column) {
+            None => Ok(Ddl::AddKey { table, key: list.keys.concat() }),
+            Some(column)
+                if column.not_null || column.default.is_some() || !list.keys.is_empty() =>
+            {
+                unsupported("ADD COLUMN with a default or a constraint")
             }
+            Some(column) => Ok(Ddl::AddColumn { table, if_not_exists, column }),
         }
-    }
-
-    fn primary_key(&mut self) -> Result<bool> {
-        if self.take("constraint") {
-            self.name()?;
-            return self.expect("primary key").map(|()| true);
-        }
-        Ok(self.take("primary key"))
     }
 
     /// Nothing can depend on a table, and it has no sequence, so the options make no difference.
@@ -113,5 +86,78 @@ impl Parser<'_> {
         self.take_any(&["restart identity", "continue identity"]);
         self.take_any(&["cascade", "restrict"]);
         Ok(tables)
+    }
+}
+
+impl ColumnTokens for Parser<'_> {
+    type Default = Expr;
+    type Error = Error;
+    type Type = Type;
+
+    fn is_word(&self, ahead: usize, word: &str) -> bool {
+        match word {
+            "(" => self.tokens.peek_nth_token_ref(ahead).token == Token::LParen,
+            _ => Parser::is_word(self, ahead, word),
+        }
+    }
+
+    fn take_words(&mut self, words: &str) -> bool {
+        self.take(words)
+    }
+
+    fn take_symbol(&mut self, symbol: char) -> bool {
+        self.tokens.consume_token(&match symbol {
+            '(' => Token::LParen,
+            ')' => Token::RParen,
+            _ => Token::Comma,
+        })
+    }
+
+    fn name(&mut self) -> Result<String> {
+        Parser::name(self)
+    }
+
+    fn column_type(&mut self) -> Result<Type> {
+        Type::from_sql(&self.tokens.parse_data_type()?)
+    }
+
+    /// A whole expression would include a NOT NULL after it.
+    fn default(&mut self) -> Result<Expr> {
+        Ok(self.tokens.parse_subexpr(PostgreSqlDialect {}.prec_value(Precedence::Is))?)
+    }
+
+    fn unexpected<T>(&self, _: &str) -> Result<T> {
+        self.refuse()
+    }
+}
+
+fn column(Declaration { name, of, not_null, default }: Declaration<Parser<'_>>) -> Column {
+    Column { name, of, not_null, default }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_client::Schema;
+
+    use super::*;
+    use crate::syntax::{Statement, parse};
+
+    #[test]
+    fn a_column_list_means_the_same_in_sql_and_on_the_command_line() {
+        for list in [
+            "a int2, b INT4, c int8 NULL, d float4, e float8, f float, g double precision, h dec(5)",
+            "a character varying (5) not null, b char, c character(3), d numeric(10, 2), e bytea, f bool",
+            "a timestamp(3) with time zone, b time without time zone, c timestamp(9), d timestamptz",
+            "a int constraint pk primary key not null, \"B c\" text, d json, e uuid, f date",
+            "constraint pk primary key(b, a), a int, b text",
+        ] {
+            let Some(Statement::Ddl(Ddl::Create { columns, key, .. })) =
+                parse(&format!("CREATE TABLE t ({list})")).unwrap().pop()
+            else {
+                panic!("{list}");
+            };
+            let columns = columns.iter().map(|of| of.to_schema(None).unwrap()).collect();
+            assert_eq!(list.parse(), Ok(Schema::new(columns, key)));
+        }
     }
 }

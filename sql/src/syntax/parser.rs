@@ -190,7 +190,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn is_word(&self, ahead: usize, wanted: &str) -> bool {
+    pub(super) fn is_word(&self, ahead: usize, wanted: &str) -> bool {
         let Token::Word(word) = &self.tokens.peek_nth_token_ref(ahead).token else { return false };
         word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted)
     }

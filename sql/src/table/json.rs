@@ -3,11 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use millrace_client::DataType;
+use millrace_client::gateway::{Literal, Value as Stored};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Definition;
-use crate::error::{Error, Result, unsupported};
+use crate::error::{Error, Result, fail, unsupported};
 use crate::value::{Coercion, Kind, Row, Type, Value, Zone};
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +53,7 @@ pub(super) fn decode_row(table: &Definition, json: &[u8]) -> Result<Row> {
         row.push(match members.remove(&Text(Cow::Borrowed(&column.name))).flatten() {
             Some(member) => decode(
                 member.get(),
-                column.of,
+                (&table.schema.columns[index].data_type, column.of),
                 table.key.contains(&index) && table.schema.source.is_none(),
             )
             .map_err(|error| {
@@ -78,19 +80,26 @@ fn encode(value: &Value, out: &mut Vec<u8>) {
 }
 
 /// It never rounds: other clients may write more digits than SQL's type has, and an UPDATE must keep them.
-fn decode(json: &str, of: Type, is_written_key: bool) -> Result<Value> {
-    let Text(text) = if json.starts_with('"') {
-        serde_json::from_str(json).map_err(corrupt)?
-    } else {
-        Text(json.into())
+fn decode(json: &str, (stored, of): (&DataType, Type), is_written_key: bool) -> Result<Value> {
+    let Some(literal) = Literal::new(json) else {
+        fail!("XX001", "a stored string is not Unicode")
     };
-    let value = match of.kind {
-        Kind::Bytea => return Value::from_hex(text.trim_start_matches("\\x")),
+    let value = match literal.parse(stored) {
+        Some(Stored::Boolean(value)) => Value::Boolean(value),
+        Some(Stored::Bytes(digits)) => Value::from_hex(digits)?,
+        Some(Stored::Date(date)) => Value::Date(date),
+        Some(Stored::Time(time)) => Value::Time(time),
+        Some(Stored::Timestamp(time)) => Value::Timestamp(time),
+        Some(Stored::Timestamptz(time)) => Value::Timestamptz(time),
         // A write would store the row under a second key.
-        Kind::Char if is_written_key && text.ends_with(' ') => {
+        Some(Stored::Text(text))
+            if of.kind == Kind::Char && is_written_key && text.ends_with(' ') =>
+        {
             return unsupported("a char key that is stored with its padding");
         }
-        kind => Value::from_text(&text, kind, Zone::UTC)?,
+        // Their text is SQL's own. So is that of a captured value which no declared column would take.
+        Some(Stored::Number(_) | Stored::NonFinite(_) | Stored::Text(_) | Stored::Uuid(_))
+        | None => Value::from_text(&literal.text, of.kind, Zone::UTC)?,
     };
     if !matches!(of.kind, Kind::Char | Kind::Numeric) {
         return Ok(value);

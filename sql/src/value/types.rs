@@ -3,7 +3,8 @@
 use core::fmt;
 
 use millrace_client::DataType;
-use sqlparser::ast::{self, CharacterLength, ExactNumberInfo, TimezoneInfo};
+use millrace_client::gateway::{Spelling, TypeName};
+use sqlparser::ast;
 
 use self::Kind::*;
 use crate::error::{Result, fail, unsupported};
@@ -107,56 +108,35 @@ impl Kind {
 
 impl Type {
     pub(crate) fn from_sql(sql: &ast::DataType) -> Result<Self> {
-        use ast::DataType as Sql;
-        let limited = |kind: Kind, limit: u64, max: u64, scale: u32| match limit {
-            1.. if limit <= max => Ok(Self { limit: Some(limit as u32), scale, ..kind.into() }),
+        let name =
+            TypeName::parse(&sql.to_string()).filter(|name| name.spelling != Spelling::Other);
+        let Some(TypeName { base, limits, spelling }) = name else {
+            return unsupported(format!("the type {sql}"));
+        };
+        let kind = match spelling {
+            Spelling::Char => Char,
+            Spelling::Varchar => Varchar,
+            Spelling::Usual | Spelling::Other => Self::from_schema(&base)?.kind,
+        };
+        let limited = |limit: u64, max: u64, scale: u64| match limit {
+            1.. if limit <= max => {
+                Ok(Self { limit: Some(limit as u32), scale: scale as u32, ..kind.into() })
+            }
             _ => fail!("22023", "the length of {sql} must be between 1 and {max}"),
         };
-        let string = |kind: Kind, length: &_| match length {
-            None => Ok(Self { limit: (kind == Char).then_some(1), ..kind.into() }),
-            Some(CharacterLength::IntegerLength { length, unit: None }) => {
-                if kind == Char && *length > PADDED_CHARS_MAX {
-                    return unsupported(format!("char of over {PADDED_CHARS_MAX} characters"));
-                }
-                limited(kind, *length, CHARS_MAX, 0)
+        match (kind, &limits[..]) {
+            (_, []) => Ok(kind.into()),
+            (Char, &[length]) if length > PADDED_CHARS_MAX => {
+                unsupported(format!("char of over {PADDED_CHARS_MAX} characters"))
+            }
+            (Char | Varchar, &[length]) => limited(length, CHARS_MAX, 0),
+            (Numeric, &[all]) => limited(all, PRECISION_MAX, 0),
+            (Numeric, &[all, scale]) if scale <= all => limited(all, PRECISION_MAX, scale),
+            (Time | Timestamp | Timestamptz, &[digits]) => {
+                Ok(Self { limit: Some(digits.min(6) as u32), ..kind.into() })
             }
             _ => unsupported(format!("the type {sql}")),
-        };
-        let time = |kind: Kind, digits: &Option<u64>| Self {
-            limit: digits.map(|of| of.min(6) as u32),
-            ..kind.into()
-        };
-        Ok(match sql {
-            Sql::Bool | Sql::Boolean => Boolean.into(),
-            Sql::SmallInt(None) | Sql::Int2(None) => Smallint.into(),
-            Sql::Int(None) | Sql::Integer(None) | Sql::Int4(None) => Integer.into(),
-            Sql::BigInt(None) | Sql::Int8(None) => Bigint.into(),
-            Sql::Real | Sql::Float4 => Real.into(),
-            Sql::DoublePrecision | Sql::Float8 | Sql::Float(ExactNumberInfo::None) => Double.into(),
-            Sql::Numeric(digits) | Sql::Decimal(digits) | Sql::Dec(digits) => match *digits {
-                ExactNumberInfo::None => Numeric.into(),
-                ExactNumberInfo::Precision(all) => limited(Numeric, all, PRECISION_MAX, 0)?,
-                ExactNumberInfo::PrecisionAndScale(all, scale) if scale as u64 <= all => {
-                    limited(Numeric, all, PRECISION_MAX, scale as u32)?
-                }
-                _ => return unsupported(format!("the scale of {sql}")),
-            },
-            Sql::Varchar(length) | Sql::CharacterVarying(length) => string(Varchar, length)?,
-            Sql::Char(length) | Sql::Character(length) => string(Char, length)?,
-            Sql::Text => Text.into(),
-            Sql::Bytea => Bytea.into(),
-            Sql::Date => Date.into(),
-            Sql::Time(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
-                time(Time, digits)
-            }
-            Sql::Timestamp(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
-                time(Timestamp, digits)
-            }
-            Sql::Timestamp(digits, _) => time(Timestamptz, digits),
-            Sql::Uuid => Uuid.into(),
-            Sql::JSON => Json.into(),
-            _ => return unsupported(format!("the type {sql}")),
-        })
+        }
     }
 
     pub(crate) fn from_schema(stored: &DataType) -> Result<Self> {

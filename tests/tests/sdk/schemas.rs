@@ -73,6 +73,8 @@ fn the_api_compares_keys_by_value() {
                 count
             );
         }
+        let malformed = pull(node, json!({"streams": ["t"], "key": "1"}));
+        assert_eq!(malformed[0]["error"]["code"], "schema_mismatch");
         let read = call(node, "read", json!({"reads": [{"table": "t", "key": "[ 1]"}]}));
         assert_eq!(read["results"][0]["rows"][0]["key"], "[1]");
         let commit = |key: &str| {

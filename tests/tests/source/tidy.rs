@@ -81,6 +81,17 @@ fn unsafe_lives_in_the_log_servers_driver_alone() {
     });
 }
 
+/// `key::to_json` is released, so it cannot be private.
+#[test]
+fn only_the_codec_converts_keys() {
+    check(|path, text| {
+        let is_exempt =
+            path.components().any(|of| of.as_os_str() == "common") || path.ends_with("tests.rs");
+        let converts = text.contains(concat!("key::", "to_json("));
+        Vec::from_iter((converts && !is_exempt).then(|| "use a KeyCodec".to_owned()))
+    });
+}
+
 #[test]
 fn no_marker_of_unfinished_work_is_left() {
     let markers = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["XX", "X"].concat()];

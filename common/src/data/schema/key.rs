@@ -17,8 +17,8 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::number::Number;
-use super::types::{Literal, NON_FINITE, Value};
-use super::{Column, DataType, Schema, excerpt, mismatch};
+use super::value::{Literal, Value};
+use super::{Column, DataType, Schema, excerpt, mismatch, temporal};
 use crate::Refusal;
 
 const FALSE: u8 = 0x10;
@@ -32,13 +32,13 @@ const TEXT: u8 = 0x16;
 #[doc(hidden)]
 impl Schema {
     /// The stored form of a whole key.
-    pub fn stored_key(&self, key: &[u8]) -> Result<Bytes, Refusal> {
+    pub(crate) fn stored_key(&self, key: &[u8]) -> Result<Bytes, Refusal> {
         self.encode(key, self.key.len())
     }
 
     /// The stored form of a range's bound, which may have only the key's first values. Clients derive two
     /// further bounds from the text: a zero byte follows a key, and a prefix ends where `]` is incremented.
-    pub fn stored_bound(&self, bound: &[u8]) -> Result<Bytes, Refusal> {
+    pub(crate) fn stored_bound(&self, bound: &[u8]) -> Result<Bytes, Refusal> {
         let (json, suffix): (Vec<u8>, &[u8]) = match bound {
             [] | [FALSE..=TEXT, ..] => return Ok(Bytes::copy_from_slice(bound)),
             [key @ .., 0] => (key.into(), &[0]),
@@ -95,35 +95,45 @@ impl Schema {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let literal = Literal::new(json).ok_or_else(|| column.refuse(json))?;
-        let value = match (column.data_type.parse(&literal), &column.data_type) {
-            (Some(value), _) => value,
+        let is_time = matches!(
+            column.data_type,
+            DataType::Date | DataType::Time | DataType::Timestamp | DataType::Timestamptz
+        );
+        match literal.parse(&column.data_type) {
+            Some(Value::Boolean(value)) => out.push(if value { TRUE } else { FALSE }),
+            Some(Value::Number(number)) => put_number(out, number),
+            Some(Value::NonFinite("-Infinity")) => out.push(MINUS_INFINITY),
+            Some(Value::NonFinite(text) | Value::Text(text)) => put_text(out, text),
+            Some(Value::Bytes(text) | Value::Uuid(text)) => {
+                put_text(out, &text.to_ascii_lowercase())
+            }
+            Some(Value::Date(_)) => put_text(out, &literal.text),
+            Some(Value::Time(time)) => put_text(out, &temporal::show(time)),
+            Some(Value::Timestamp(time)) => put_text(out, &temporal::show(time)),
+            Some(Value::Timestamptz(time)) => put_text(out, &(temporal::show(time) + "+00")),
             // Databases have further dates, such as 0000-00-00.
-            (
-                None,
-                DataType::Date | DataType::Time | DataType::Timestamp | DataType::Timestamptz,
-            ) if self.source.is_some() => Value::Text(literal.text.clone()),
-            (None, _) => return Err(column.refuse(json)),
-        };
-        match value {
-            Value::Boolean(value) => out.push(if value { TRUE } else { FALSE }),
-            Value::Number(number) if number.is_zero() => out.push(ZERO),
-            Value::Number(Number { is_negative, digits, exponent }) => {
-                let (tag, mask) = if is_negative { (NEGATIVE, u8::MAX) } else { (POSITIVE, 0) };
-                let exponent = (exponent ^ i32::MIN).to_be_bytes();
-                let bytes = exponent.into_iter().chain(digits.into_iter().flat_map(str::bytes));
-                out.push(tag);
-                out.extend(bytes.chain([0]).map(|byte| byte ^ mask));
-            }
-            Value::Text(text) if text == NON_FINITE[0] && column.data_type.is_number() => {
-                out.push(MINUS_INFINITY);
-            }
-            Value::Text(text) => {
-                out.push(TEXT);
-                out.extend(text.bytes().map(|byte| byte + 1).chain([0]));
-            }
+            None if is_time && self.source.is_some() => put_text(out, &literal.text),
+            None => return Err(column.refuse(json)),
         }
         Ok(())
     }
+}
+
+fn put_text(out: &mut Vec<u8>, text: &str) {
+    out.push(TEXT);
+    out.extend(text.bytes().map(|byte| byte + 1).chain([0]));
+}
+
+fn put_number(out: &mut Vec<u8>, number: Number<'_>) {
+    if number.is_zero() {
+        return out.push(ZERO);
+    }
+    let Number { is_negative, digits, exponent } = number;
+    let (tag, mask) = if is_negative { (NEGATIVE, u8::MAX) } else { (POSITIVE, 0) };
+    let exponent = (exponent ^ i32::MIN).to_be_bytes();
+    let bytes = exponent.into_iter().chain(digits.into_iter().flat_map(str::bytes));
+    out.push(tag);
+    out.extend(bytes.chain([0]).map(|byte| byte ^ mask));
 }
 
 /// Whether a key of a typed table starts as a stored one does.

@@ -4,6 +4,7 @@
 //! records that do not fit a typed stream, and a typed table stores its [keys](key) in the order of their
 //! values.
 
+pub(crate) mod column_list;
 mod definition;
 pub mod key;
 mod number;
@@ -11,17 +12,23 @@ mod row;
 mod temporal;
 #[cfg(test)]
 mod tests;
+pub(crate) mod type_name;
 mod types;
+pub(crate) mod value;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use self::type_name::TypeName;
 pub use self::types::DataType;
 use crate::{Code, Refusal};
 
 /// The limit of a schema's stored form.
 pub const SCHEMA_BYTES_MAX: usize = 512 << 10;
+
+/// Separates the type from the default in [`Column::sql`].
+const SQL_DEFAULT: &str = " DEFAULT ";
 
 /// The columns and key of a stream's rows. It parses from, and prints as, a list such as
 /// `id bigint primary key, total decimal(10,2) not null`.
@@ -69,6 +76,23 @@ impl Column {
     #[must_use]
     pub fn new(name: impl Into<String>, data_type: DataType) -> Self {
         Self { name: name.into(), data_type, not_null: false, sql: None, source_type: None }
+    }
+
+    /// Whether SQL pads its text with spaces.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_padded(&self) -> bool {
+        let declared = self.sql.as_deref().and_then(|sql| sql.split(SQL_DEFAULT).next());
+        declared
+            .and_then(TypeName::parse)
+            .is_some_and(|name| name.spelling == type_name::Spelling::Char)
+    }
+
+    /// Whether SQL gives it a value in an INSERT that has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_default(&self) -> bool {
+        self.sql.as_ref().is_some_and(|sql| sql.contains(SQL_DEFAULT))
     }
 }
 

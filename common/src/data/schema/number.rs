@@ -8,7 +8,8 @@ const ZEROS_MAX: i64 = 40;
 const EXPONENT_MAX: i64 = 131_072;
 
 /// `0.DIGITS` times ten to the `exponent`.
-pub(super) struct Number<'a> {
+#[derive(Debug)]
+pub struct Number<'a> {
     pub(super) is_negative: bool,
     /// Two runs, without leading or trailing zeros. Zero has none.
     pub(super) digits: [&'a str; 2],

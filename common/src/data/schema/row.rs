@@ -9,7 +9,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::types::Literal;
+use super::value::Literal;
 use super::{Column, Schema, excerpt, key, mismatch};
 use crate::Refusal;
 use crate::data::change::is_of_captured_change;
@@ -88,7 +88,7 @@ impl Schema {
                 if column.not_null {
                     return Err(mismatch(format!("column {:?} must not be null", column.name)));
                 }
-            } else if !Literal::new(json).is_some_and(|value| column.data_type.accepts(&value)) {
+            } else if !Literal::new(json).is_some_and(|value| value.fits(&column.data_type)) {
                 return Err(column.refuse(json));
             }
         }

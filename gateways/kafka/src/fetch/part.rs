@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use common::Offset;
-use common::schema::key;
+use common::catalog::Kind;
+use common::internal::KeyCodec;
 use common::table::is_truncate;
 use kafka_protocol::messages::fetch_response::PartitionData;
 
@@ -193,7 +194,8 @@ impl Part {
             self.writer.reserve(self.cursor.held_bytes.min(bytes_max.saturating_sub(self.bytes())));
         }
         let stream = self.range.state.stream;
-        let is_typed = gateway.store.state().catalog.key_schema(stream).is_some();
+        let schema = gateway.store.state().catalog.key_schema(stream).cloned();
+        let codec = KeyCodec::new(Kind::Table, schema.as_deref());
         let (is_table, mut is_held) = (gateway.store.state().is_table(stream), false);
         let drained = self.cursor.drain_until(until, |offset, run, record| {
             if is_table
@@ -210,7 +212,7 @@ impl Part {
             let is_first = starts_response && self.batches_bytes + self.writer.bytes() == 0;
             let limit =
                 if is_first { usize::MAX } else { bytes_max.saturating_sub(self.batches_bytes) };
-            let (shown, mut record) = (is_typed.then(|| key::to_json(record.key)), *record);
+            let (shown, mut record) = (codec.show_if_typed(record.key), *record);
             record.key = shown.as_deref().unwrap_or(record.key);
             self.writer.push(offset, run.commit_time, &record, limit)
         });

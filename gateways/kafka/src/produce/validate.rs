@@ -3,7 +3,11 @@
 //! A table's limits are checked here although the proxy does so too. Its refusal would fail the other batches
 //! of the commit, and would leave a decided transaction unable to finish.
 
+use bytes::Bytes;
+use common::catalog::Kind;
+use common::internal::KeyCodec;
 use common::record::{Op, borrowed_records, records};
+use common::schema::key::is_stored;
 use common::{Code, StreamId, table};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
 
@@ -37,7 +41,11 @@ impl Gateway {
             }
             if let Some(schema) = &schema {
                 // This explains a key that could not be converted.
-                let key = if is_table { schema.stored_key(record.key).map(drop) } else { Ok(()) };
+                let is_converted = !is_table || is_stored(record.key);
+                let key = (!is_converted).then(|| Bytes::copy_from_slice(record.key));
+                let key = key.map_or(Ok(()), |key| {
+                    KeyCodec::new(Kind::Table, Some(schema)).store(key).map(drop)
+                });
                 if let Err(refusal) = key.and_then(|()| schema.check_record(&record)) {
                     return Some((index, Failure::new(Kafka::InvalidRecord, refusal.detail)));
                 }
@@ -64,10 +72,10 @@ impl Gateway {
     ) -> Option<StreamId> {
         let state = self.store.state();
         let table = state.partition(topic, index).ok()?.0;
-        let schema = state.catalog.key_schema(table)?;
+        let codec = Some(state.catalog.codec(table)).filter(|codec| codec.is_typed())?;
         let mut converted = bytes::BytesMut::with_capacity(batch.records.len());
         for mut record in records(&batch.records).flatten() {
-            record.key = schema.stored_key(&record.key).unwrap_or(record.key);
+            record.key = codec.store(record.key.clone()).map_or(record.key, Bytes::from);
             record.encode(&mut converted);
         }
         batch.records = converted.freeze();

@@ -1,7 +1,7 @@
 //! From Millrace's records to the uncompressed batches of a Fetch response.
 
 use bytes::{BufMut, Bytes};
-use common::internal::change::TTL;
+use common::internal::change::is_ttl_header;
 use common::record::{Op, RecordRef};
 use common::{Offset, Version, WallTime};
 
@@ -165,7 +165,7 @@ fn for_each_field(
     mut field: impl FnMut(i64, &[u8]),
 ) {
     // Produce refuses a TTL, and stream processors forward the headers that they consume.
-    let is_hidden = |name: &[u8]| name == TTL.as_bytes();
+    let is_hidden = is_ttl_header;
     let mut hidden_count = 0;
     let headers =
         record.headers().inspect(|(name, _)| hidden_count += usize::from(is_hidden(name)));

@@ -4,7 +4,8 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::{Entry, Kind};
+use common::catalog::Entry;
+use common::internal::KeyCodec;
 use futures_util::{Stream, stream};
 
 use super::annotations::Annotations;
@@ -158,9 +159,8 @@ impl Delivery {
                     self.prefix.as_ref().and_then(|prefix| created_under(&entry, prefix))
                 {
                     let schema = entry.properties.as_ref().and_then(|of| of.schema.as_ref());
-                    if entry.kind == Kind::Table && schema.is_some_and(|of| of.is_typed) {
-                        self.follower.typed.0.insert(entry.stream);
-                    }
+                    let typed = schema.filter(|of| KeyCodec::new(entry.kind, Some(of)).is_typed());
+                    self.follower.typed.0.extend(typed.map(|of| (entry.stream, of.clone())));
                     if !self.follower.reads(entry.stream) {
                         new.push((entry.stream, batch.version.minus_saturating(1)));
                     }

@@ -6,13 +6,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use client::conflict_key;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 
 use super::Queues;
 use crate::range::ConflictRange;
-use crate::{Database, Result, Table, lock};
+use crate::{Bytes, Database, Result, Table, lock};
 
 /// Calls in one transaction.
 const GROUP_CALLS_MAX: u64 = 256;
@@ -46,7 +45,8 @@ impl<I: Send + 'static, O: Clone + Send + Sync + 'static> Combiner<I, O> {
         input: I,
         commit: impl FnOnce(Vec<I>) -> F + Send + 'static,
     ) -> Result<O> {
-        let row = ConflictRange::point(conflict_key(table.stream.id_in(db)?, key));
+        let key = table.stream.stored_key(Bytes::copy_from_slice(key))?;
+        let row = ConflictRange::point(key.conflict_key(table.stream.id_in(db)?));
         let (outputs, index) = self.join(db, row, input, commit);
         Ok(outputs.await?[index].clone())
     }

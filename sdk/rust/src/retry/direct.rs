@@ -6,7 +6,7 @@
 use core::pin::pin;
 use core::time::Duration;
 
-use client::conflict_key;
+use common::internal::StoredKey;
 use common::message::{Row, RowQuery};
 
 use super::priority::POLL_INTERVAL;
@@ -44,7 +44,7 @@ impl<'a> DirectAttempt<'a> {
     }
 
     /// The stored row of a key, for which [`Self::depend_on`] must be called.
-    pub async fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Row>> {
+    pub async fn get(&self, table: &Table, key: &StoredKey) -> Result<Option<Row>> {
         let Self { db, version, .. } = *self;
         let query = RowQuery::key(key);
         let read = pin!(async {
@@ -62,18 +62,15 @@ impl<'a> DirectAttempt<'a> {
     }
 
     /// Makes a write of the key a conflict.
-    pub fn depend_on(&mut self, table: &Table, key: &[u8]) -> Result<()> {
-        let range = ConflictRange::point(conflict_key(table.stream.id, key));
+    pub fn depend_on(&mut self, table: &Table, key: &StoredKey) -> Result<()> {
+        let range = ConflictRange::point(key.conflict_key(table.stream.id));
         range.declare_read(&mut self.request);
         if self.db.0.queues.exists(&range) { Err(contended()) } else { Ok(()) }
     }
 
     /// Puts a value, or deletes the key.
-    pub fn write(&mut self, table: &Table, key: Bytes, value: Option<Bytes>) {
-        match value {
-            Some(value) => self.request.put(table.stream.id, key, value),
-            None => self.request.delete(table.stream.id, key),
-        };
+    pub fn write(&mut self, table: &Table, key: StoredKey, value: Option<Bytes>) {
+        self.request.record(table.stream.id, &key.record(value));
     }
 
     /// See [`Transaction::append_record`](crate::Transaction::append_record).

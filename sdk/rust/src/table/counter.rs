@@ -50,14 +50,11 @@ pub async fn add_each(
     Ok(sums)
 }
 
-pub(crate) fn sum(
-    (table, key): (&Table, &Bytes),
-    value: Option<&[u8]>,
-    amount: i64,
-) -> Result<i64> {
+pub(crate) fn sum((table, key): (&Table, &[u8]), value: Option<&[u8]>, amount: i64) -> Result<i64> {
     let number = value.map_or(Some(0), |text| str::from_utf8(text).ok()?.parse::<i64>().ok());
     let refuse = |code, why| {
-        let row = Conflict::Key { table: table.stream.name.clone(), key: key.clone() };
+        let row =
+            Conflict::Key { table: table.stream.name.clone(), key: Bytes::copy_from_slice(key) };
         Error::new(code, format!("cannot add {amount} to {row}: {why}"))
     };
     let number =

@@ -20,7 +20,9 @@ impl Database {
     /// existing rows. Consumers see ordinary deletes.
     pub async fn expire_rows(&self, table: &Table, age: Option<Duration>) -> Result<()> {
         let (id, session) = (table.stream.id_in(self)?, &self.0.session);
-        if age.is_some() && table.stream.key_schema().is_some_and(|of| of.source.is_some()) {
+        if age.is_some()
+            && table.stream.known_schema().is_some_and(|of| of.is_typed && of.source.is_some())
+        {
             let detail = format!("only its source deletes the rows of {:?}", table.name());
             return Err(crate::Error::new(Code::SchemaMismatch, detail));
         }

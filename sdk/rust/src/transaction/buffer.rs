@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{conflict_key, conflict_key_end};
-use common::internal::change;
+use common::catalog::Kind;
+use common::internal::{KeyCodec, StoredKey};
 use common::message::{Row, RowQuery};
-use common::schema::key;
 
 use super::ReadRange;
 use crate::catalog::Entry;
 use crate::range::ConflictRange;
 use crate::{
-    Bytes, Code, Conflict, Error, Offset, Record, Result, Stream, StreamId, Table, Version,
+    Bytes, Code, Conflict, Error, Offset, Record, Result, Schema, Stream, StreamId, Table, Version,
 };
 
 const LOCK_PREFIX: &[u8] = b"l";
@@ -55,7 +55,8 @@ pub(crate) struct Buffer {
 pub(crate) struct Read {
     /// With keys as they are stored.
     name: Conflict,
-    is_typed: bool,
+    /// Of a typed table.
+    schema: Option<Arc<Schema>>,
     /// The stored rows in its range.
     pub(crate) row_count: usize,
 }
@@ -65,7 +66,7 @@ impl Buffer {
     pub(super) fn get(
         &mut self,
         table: &Stream,
-        key: Bytes,
+        key: StoredKey,
         stored: Option<Bytes>,
         isolation: Isolation,
     ) -> Option<Bytes> {
@@ -73,14 +74,14 @@ impl Buffer {
             return own;
         }
         if isolation == Isolation::Serializable {
-            self.read(table, ReadRange::Key(key), stored.is_some().into());
+            self.read(table, ReadRange::Key(key.into()), stored.is_some().into());
         }
         stored
     }
 
     /// `Some(None)` if the attempt has deleted the key.
-    pub(super) fn written(&self, table: &Stream, key: &[u8]) -> Option<Option<Bytes>> {
-        Some(self.writes.get(&conflict_key(table.id, key))?.1.clone())
+    pub(super) fn written(&self, table: &Stream, key: &StoredKey) -> Option<Option<Bytes>> {
+        Some(self.writes.get(&key.conflict_key(table.id))?.1.clone())
     }
 
     /// How many stored rows a scan needs. Each own delete may hide one.
@@ -125,7 +126,7 @@ impl Buffer {
     }
 
     pub(super) fn read(&mut self, table: &Stream, range: ReadRange, row_count: usize) {
-        let is_typed = table.key_schema().is_some();
+        let schema = table.schema.clone().filter(|_| table.codec().is_typed());
         let (id, table) = (table.id, table.name.clone());
         let (range, name) = match range {
             ReadRange::Key(key) => {
@@ -136,23 +137,25 @@ impl Buffer {
                 (conflict_range(id, &begin, end.as_deref()), Conflict::Range { table, begin, end })
             }
         };
-        self.reads.insert(range, Read { name, is_typed, row_count });
+        self.reads.insert(range, Read { name, schema, row_count });
     }
 
-    pub(super) fn write(&mut self, table: StreamId, key: Bytes, value: Option<Bytes>) {
-        let record = match &value {
-            Some(value) => Record::put(key.clone(), value.clone()),
-            None => Record::delete(key.clone()),
-        };
-        self.record(table, &record);
-        self.writes.insert(conflict_key(table, &key), (key, value));
+    pub(super) fn write(&mut self, table: StreamId, key: StoredKey, value: Option<Bytes>) {
+        self.record(table, &key.clone().record(value.clone()));
+        self.writes.insert(key.conflict_key(table), (key.into(), value));
     }
 
-    pub(super) fn put_with_ttl(&mut self, table: &Table, key: Bytes, value: Bytes, ttl: Duration) {
+    pub(super) fn put_with_ttl(
+        &mut self,
+        table: &Table,
+        key: StoredKey,
+        value: Bytes,
+        ttl: Duration,
+    ) {
         let id = table.stream.id;
         let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        self.record(id, &change::put_with_ttl(key.clone(), value.clone(), ttl_ms));
-        self.writes.insert(conflict_key(id, &key), (key, Some(value)));
+        self.record(id, &key.clone().record_with_ttl(value.clone(), ttl_ms));
+        self.writes.insert(key.conflict_key(id), (key.into(), Some(value)));
         self.tables_with_ttl.entry(id).or_insert_with(|| table.clone());
     }
 
@@ -286,12 +289,12 @@ impl Buffer {
 
 impl Read {
     const fn without_rows(name: Conflict) -> Self {
-        Self { name, is_typed: false, row_count: 0 }
+        Self { name, schema: None, row_count: 0 }
     }
 
     /// With keys as users write them.
     pub(crate) fn to_conflict(&self) -> Conflict {
-        let shown = |key: Bytes| if self.is_typed { key::to_json(&key) } else { key };
+        let shown = |key| KeyCodec::new(Kind::Table, self.schema.as_deref()).show(key);
         match self.name.clone() {
             Conflict::Key { table, key } => Conflict::Key { table, key: shown(key) },
             Conflict::Range { table, begin, end } => {

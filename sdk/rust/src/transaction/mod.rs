@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use common::catalog::Kind;
+use common::internal::StoredKey;
 use common::message::RowQuery;
 use futures_util::future::{BoxFuture, Shared, try_join_all};
 
@@ -73,19 +74,15 @@ enum Scanned<T> {
 impl Transaction {
     /// The value of a key.
     pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        let query = match table.stream.key_schema() {
-            Some(_) => RowQuery::key(&self.stored_key(table, key)?),
-            None => RowQuery::key(key.as_ref()),
-        };
+        let key = self.stored_key(table, key)?;
+        let query = RowQuery::key(&key);
         self.version_for(table).await?;
-        if let Some(own) =
-            self.update(|open| Ok(open.buffer.written(&table.stream, &query.begin)))?
-        {
+        if let Some(own) = self.update(|open| Ok(open.buffer.written(&table.stream, &key)))? {
             return Ok(own);
         }
         loop {
             let (mut page, version) = self.first_rows(table, &query).await?;
-            let (key, stored) = (query.begin.clone(), page.rows.pop().map(|row| row.value));
+            let (key, stored) = (key.clone(), page.rows.pop().map(|row| row.value));
             let read = self.update(|open| {
                 Ok(open
                     .accepts(version, self.isolation)
@@ -114,7 +111,7 @@ impl Transaction {
     /// The keys and values of a range. A concurrent insert into it is a conflict too.
     pub async fn scan(&self, table: &Table, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
         let rows = self.scan_then(table, &range, self.isolation, |_, rows| rows).await?;
-        Ok(rows.into_iter().map(|(key, value)| (table.stream.shown_key(key), value)).collect())
+        Ok(rows.into_iter().map(|(key, value)| (table.stream.codec().show(key), value)).collect())
     }
 
     /// Sets the value of a key.
@@ -148,7 +145,7 @@ impl Transaction {
         let key = self.stored_key(table, key)?;
         let checked = Self { isolation: Isolation::Serializable, ..self.clone() };
         self.count_unfinished_writes(1)?;
-        let read = checked.get(table, &key).await?;
+        let read = checked.get(table, &*key).await?;
         self.count_unfinished_writes(-1)?;
         self.update(|open| {
             // Another thread may have written it since.
@@ -169,7 +166,9 @@ impl Transaction {
         self.count_unfinished_writes(1)?;
         let deleted = self.scan_then(table, &range, Isolation::Serializable, |buffer, rows| {
             let count = rows.len();
-            rows.into_iter().for_each(|(key, _)| buffer.write(table.stream.id, key, None));
+            for (key, _) in rows {
+                buffer.write(table.stream.id, StoredKey::from_cluster(key), None);
+            }
             count
         });
         let count = deleted.await?;
@@ -318,11 +317,11 @@ impl Transaction {
         }
     }
 
-    fn stored_key(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Bytes> {
+    fn stored_key(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<StoredKey> {
         self.keep_error(table.stream.stored_key(owned(key)))
     }
 
-    fn write(&self, table: &Table, key: Bytes, value: Option<Bytes>) -> Result<()> {
+    fn write(&self, table: &Table, key: StoredKey, value: Option<Bytes>) -> Result<()> {
         let id = self.id_of(table)?;
         self.update(|open| {
             open.buffer.write(id, key, value);

@@ -1,7 +1,7 @@
 //! The keys of a script's `read`, and the rows that they mean in each table.
 
 use client::Transaction;
-use common::schema::Schema;
+use common::internal::KeyCodec;
 
 #[derive(Clone)]
 pub(super) enum Read {
@@ -19,15 +19,19 @@ impl Read {
         };
     }
 
-    /// In the stored keys of a table, which has a schema if it is typed. `None` if it covers no row there.
-    pub(super) fn in_table(&self, schema: Option<&Schema>) -> Option<Self> {
-        let Some(schema) = schema else { return (!self.is_inverted()).then(|| self.clone()) };
+    /// In the stored keys of a table. `None` if it covers no row there.
+    pub(super) fn in_table(&self, codec: KeyCodec<'_>) -> Option<Self> {
+        if !codec.is_typed() {
+            return (!self.is_inverted()).then(|| self.clone());
+        }
         let (begin, end) = match self {
-            Self::Key(key) => return Some(Self::Key(schema.stored_key(key).ok()?.into())),
+            Self::Key(key) => {
+                return Some(Self::Key(codec.store(key.clone().into()).ok()?.to_vec()));
+            }
             Self::Range(begin, end) => (begin, end),
         };
-        match (schema.stored_bound(begin), schema.stored_bound(end)) {
-            (Ok(begin), Ok(end)) if begin <= end => Some(Self::Range(begin.into(), end.into())),
+        match (codec.store_bound(begin.clone().into()), codec.store_bound(end.clone().into())) {
+            (Ok(begin), Ok(end)) if begin <= end => Some(Self::Range(begin.to_vec(), end.to_vec())),
             _ if self.is_inverted() => None,
             // The range has some keys as text, which may be anywhere in the order of values.
             _ if begin.first() <= Some(&b'[') && end.first() >= Some(&b'[') => {

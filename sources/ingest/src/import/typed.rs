@@ -104,7 +104,7 @@ impl<'a> TypedRows<'a> {
         }
         // NULL would take the place of the default without an error.
         let mut missing = all.iter().zip(&given).filter(|(_, cell)| cell.is_none());
-        if let Some((Column { name, .. }, _)) = missing.find(|(column, _)| has_default(column)) {
+        if let Some((Column { name, .. }, _)) = missing.find(|(column, _)| column.has_default()) {
             let name = quoted(name);
             bail!(mismatch(format!(
                 "column {name} is missing, and only SQL computes its default; add it, or use COPY"
@@ -185,7 +185,7 @@ fn write_text(column: &Column, text: &str, is_table: bool, out: &mut Vec<u8>) ->
     let trimmed = text.trim();
     let (bare, string) = match column.data_type {
         // SQL stores a char without its padding, and would not find a key that has it.
-        DataType::Text(_) if is_padded(column) => (None, text.trim_end_matches(' ')),
+        DataType::Text(_) if column.is_padded() => (None, text.trim_end_matches(' ')),
         DataType::Text(_) => (None, text),
         DataType::Bytes => (None, trimmed),
         _ if trimmed.is_empty() => (Some("null"), text),
@@ -224,14 +224,6 @@ fn boolean(text: &str) -> Option<&'static str> {
 fn is_json_number(text: &str) -> bool {
     text.starts_with(|c: char| c == '-' || c.is_ascii_digit())
         && serde_json::from_str::<&RawValue>(text).is_ok()
-}
-
-fn is_padded(column: &Column) -> bool {
-    column.sql.as_ref().is_some_and(|sql| sql.starts_with("char("))
-}
-
-fn has_default(column: &Column) -> bool {
-    column.sql.as_ref().is_some_and(|sql| sql.contains(" DEFAULT "))
 }
 
 fn first_row_id() -> Result<u128> {

@@ -152,9 +152,7 @@ pub(super) fn columns(catalog: &Catalog, stream: StreamId) -> Option<String> {
 }
 
 pub(super) fn key_text(catalog: &Catalog, stream: StreamId, key: &[u8]) -> String {
-    catalog
-        .key_schema(stream)
-        .map_or_else(|| text(key), |_| text(&common::schema::key::to_json(key)))
+    text(catalog.codec(stream).show_if_typed(key).as_deref().unwrap_or(key))
 }
 
 /// Shows control characters and invalid UTF-8 as `\xNN`, like `millrace pull`.

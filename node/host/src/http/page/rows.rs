@@ -38,11 +38,9 @@ async fn read(
     };
     let begin = next.map_or(Ok(key.into_bytes()), |next| BASE64.decode(next));
     let begin = begin.map_err(|error| Failure::of(Code::Malformed, format!("next: {error}")))?;
-    let begin = match catalog.key_schema(table) {
-        Some(schema) => schema.stored_bound(&begin).map_err(client::Error::from)?,
-        None => begin.into(),
-    };
-    let (mut query, version) = (RowQuery::range(begin, None), client.read_version().await?);
+    let begin = catalog.codec(table).store_bound(begin.into()).map_err(client::Error::from)?;
+    let (mut query, version) =
+        (RowQuery::range(bytes::Bytes::from(begin), None), client.read_version().await?);
     (query.rows_max, query.bytes_max) = (ROWS_MAX, READ_BYTES_MAX);
     let page = client.handle().read_rows(ReadRows::new(table, version, query.clone())).await?;
     let next = page.rows.last().filter(|_| page.has_more).map(|last| {

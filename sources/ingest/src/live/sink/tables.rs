@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use common::catalog::{Catalog, Kind};
+use common::internal::KeyCodec;
 use common::internal::{NewStream, PropertyChange, Selector};
 use common::record::records;
 use common::schema::Schema;
@@ -42,7 +43,9 @@ impl Output {
     /// Gives a row the key that its records have.
     pub(super) fn store_key(&self, row: &mut Image) -> Result<()> {
         match (&mut row.key, &self.key_schema, &self.connect) {
-            (Some(key), Some(schema), _) => *key = schema.stored_key(key)?,
+            (Some(key), Some(schema), _) => {
+                *key = KeyCodec::new(Kind::Table, Some(schema)).store(key.clone())?.into();
+            }
             (Some(key), _, Some(connect)) => *key = connect.wrap_key(key)?,
             _ => {}
         }
