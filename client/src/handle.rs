@@ -211,11 +211,17 @@ impl SessionHandle {
         }
         let selectors = streams.iter().copied().map(Selector::Deleted).collect();
         match self.request(|session, cx, call| session.look_up(cx, call, selectors)).await? {
-            Response::Catalog(excerpt) => {
-                Ok(excerpt.streams.iter().filter_map(|of| Some((of.id, of.deleted_at?))).collect())
+            // A node has no exact version for a stream whose name it has forgotten.
+            Response::Catalog(excerpt) if excerpt.streams.iter().any(|of| of.name.is_empty()) => {
+                self.request(Session::replicate_catalog).await?;
             }
-            _ => self.with(move |session, _| session.known_deletions(&streams)).await,
+            Response::Catalog(excerpt) => {
+                let deleted = excerpt.streams.iter().filter_map(|of| Some((of.id, of.deleted_at?)));
+                return Ok(deleted.collect());
+            }
+            _ => {}
         }
+        self.with(move |session, _| session.known_deletions(&streams)).await
     }
 
     /// Reads the catalog, with every change that was acknowledged before this call. The first call pulls all

@@ -131,7 +131,7 @@ impl Rollback {
     pub fn refusal(self, consumer: &str, table: &str) -> Error {
         let detail = format!(
             "the cluster was restored to {}, and consumer {consumer:?} may have rows of {table:?} from lost \
-             commits. Discard its rows, drop its cursor, and read the table from the start. If nothing was \
+             commits. Discard its rows, drop its cursor, and subscribe again. If nothing was \
              lost, run `millrace cluster accept-restore`",
             self.restored
         );

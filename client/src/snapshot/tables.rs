@@ -119,10 +119,13 @@ impl TableCompactor {
                 if let Err(error) = progress.advance(&pass, &state, &mut defer).await {
                     progress.note_failure(&error);
                     // The table may have been deleted during the pass.
-                    let is_unknown = |error: &Error| error.code() == Code::UnknownStream;
-                    let check = handle.check_not_deleted(vec![state.stream]);
-                    if !(is_unknown(&error) && check.await.as_ref().is_err_and(is_unknown)) {
-                        failed.push((state.stream, error));
+                    let check = match error.code() {
+                        Code::UnknownStream => handle.check_not_deleted(vec![state.stream]).await,
+                        _ => Ok(()),
+                    };
+                    match check {
+                        Err(deleted) if deleted.code() == Code::UnknownStream => {}
+                        check => failed.push((state.stream, check.err().unwrap_or(error))),
                     }
                 }
                 pass.reserved_bytes += progress.reserved_bytes();

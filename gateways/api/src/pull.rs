@@ -110,7 +110,10 @@ impl Gateway {
             .start(start)
             .watermarks(Duration::from_millis(ms.into()))
             .skip_deleted_through(Version(request.skip_deleted_through))
-            .trust_deletions(strict_token.is_some())
+            // A cursor on a listed stream would say that its consumer has accepted a replacement.
+            .trust_deletions(
+                strict_token.is_some() && (consumer.is_none() || request.prefix.is_some()),
+            )
             .refuse_new_cursors(consumer.and_then(|name| caller.admit_cursors(name).err()));
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let options = if request.continue_after_deletions {

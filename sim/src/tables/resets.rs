@@ -25,7 +25,8 @@ const KEY_COUNT: u64 = 4;
 /// Column `b` is so much greater than `a`.
 const B_OFFSET: u64 = 100;
 /// The errors of a process whose table another has changed or compacted.
-const OUTDATED: [Code; 3] = [Code::UnknownStream, Code::SchemaMismatch, Code::Trimmed];
+const OUTDATED: [Code; 4] =
+    [Code::UnknownStream, Code::SchemaMismatch, Code::StreamExists, Code::Trimmed];
 
 /// In a process's own database.
 #[derive(Debug, Default)]
@@ -34,6 +35,7 @@ pub(super) struct Replica {
     /// What a consumer has that ignores truncates.
     kafka_keys: RefCell<BTreeSet<Bytes>>,
     through: Cell<Version>,
+    last_truncate: Cell<Version>,
 }
 
 impl Application {
@@ -57,18 +59,22 @@ impl Application {
         self.if_supported(unless_outdated(self.follow(db).await))
     }
 
-    /// Once nobody writes.
+    /// Once nobody writes. A commit that was given up may still land.
     pub(super) async fn check_tombstones(&self, db: &Database) -> Result<()> {
         let check = async {
+            let began = db.latest_version().await?;
             self.write_tombstones(db, &self.open_reloaded(db).await?).await?;
             self.follow(db).await?;
-            let Replica { rows, kafka_keys, .. } = &self.stored.reloaded;
+            let Replica { rows, kafka_keys, last_truncate, .. } = &self.stored.reloaded;
+            if last_truncate.get() > began {
+                return Err(Error::new(Code::TooOld, "the table was truncated meanwhile"));
+            }
             let (rows, keys) = (rows.borrow(), kafka_keys.borrow());
             assert!(rows.keys().eq(keys.iter()), "I43: a Kafka consumer has {keys:?} for {rows:?}");
             Result::<()>::Ok(())
         };
         match check.await {
-            Err(error) if error.code() == Code::Trimmed => {
+            Err(error) if OUTDATED.contains(&error.code()) => {
                 Err(Error::new(Code::TooOld, error.detail()))
             }
             checked => self.if_supported(checked),
@@ -97,7 +103,10 @@ impl Application {
     async fn replace_reloaded(&self, db: &Database, old: &Table) -> Result<()> {
         let replace = db.run(async |tx| {
             tx.delete_table(old).await?;
-            tx.create_table(TABLE, &schema_with_key("a")).await.map(drop)
+            let new = tx.create_table(TABLE, &schema_with_key("a")).await?;
+            (0..self.below(2))
+                .map(|a| row_of(&new, a))
+                .try_for_each(|(key, row)| tx.put(&new, key, row))
         });
         replace.await.map(|()| self.count(CHANGES))
     }
@@ -187,7 +196,10 @@ impl Application {
         for found in &batch.records {
             let key = &found.record.key;
             match Change::of_owned(&found.record) {
-                Change::Truncate => rows.clear(),
+                Change::Truncate => {
+                    replica.last_truncate.set(batch.version);
+                    rows.clear();
+                }
                 Change::Delete { .. } => {
                     self.count("tables.tombstones");
                     assert!(

@@ -6,7 +6,8 @@ use std::time::Duration;
 use common::internal::change::Change;
 use futures_util::future::join;
 use millrace_client::{
-    Batch, PullOptions, Schema, Start, StreamId, SubscribeOptions, Subscription, Version,
+    Batch, PullOptions, RunOptions, Schema, Start, StreamId, SubscribeOptions, Subscription,
+    Version,
 };
 use serde_json::json;
 use tests::eventually;
@@ -31,6 +32,9 @@ fn a_consumer_that_has_missed_nothing_cannot_resume_in_a_replaced_table() {
         let mut copy = Replica::default();
         copy.catch_up(&db, "listed", &[old.stream()], options()).await.unwrap();
         copy.catch_up(&db, "by-prefix", &[], options().prefix("t")).await.unwrap();
+        copy.catch_up(&db, "unsubscribed", &[], options().prefix("t")).await.unwrap();
+        let pulled = api::pull(node, json!({"streams": ["t"], "consumer": "api"}));
+        let token = &pulled.last().unwrap()["resume_token"];
         let (before, new) = (copy.through, replace(&db, "t", "new").await);
         let after = |version| PullOptions::new().start(Start::After(version));
 
@@ -65,21 +69,55 @@ fn a_consumer_that_has_missed_nothing_cannot_resume_in_a_replaced_table() {
                 let ended = node.try_cli(&[&["pull", &from], streams].concat());
                 assert!(ended.with_code(3).stderr.contains("unknown_stream"));
             }
-            let lines = api::pull(node, json!({"streams": ["t"], "after": before.0}));
-            assert_eq!(lines[0]["error"]["code"], "unknown_stream");
+            for request in [
+                json!({"streams": ["t"], "after": before.0}),
+                json!({"streams": ["t"], "consumer": "api", "resume_token": token}),
+                json!({"streams": ["t"], "consumer": "api"}),
+            ] {
+                assert_eq!(api::pull(node, request)[0]["error"]["code"], "unknown_stream");
+            }
         }
 
         // Each of these says that the old rows are discarded.
         let latest = db.latest_version().await.unwrap();
         assert!(db.pull(&[new.stream()], after(latest)).await.is_ok());
         db.unsubscribe("listed", &[new.stream()]).await.unwrap();
+        db.unsubscribe("unsubscribed", &[new.stream()]).await.unwrap();
         let accepting = options().prefix("t").skip_deleted_through(latest);
-        for (name, streams, options) in
-            [("listed", &[new.stream()][..], options()), ("by-prefix", &[], accepting)]
-        {
+        for (name, streams, options) in [
+            ("listed", &[new.stream()][..], options()),
+            ("by-prefix", &[], accepting),
+            ("unsubscribed", &[], options().prefix("t")),
+        ] {
             let mut copy = Replica::default();
             copy.catch_up(&db, name, streams, options).await.unwrap();
             assert_eq!(copy.keys(), "t/new");
+        }
+    });
+}
+
+#[test]
+fn a_subscription_delivers_no_version_from_the_deletion_of_its_table_on() {
+    with_node(async |node, db| {
+        let (writer, events) = (connect(node).await, db.stream("t.events").await.unwrap());
+        for has_prefix in [false, true] {
+            let (table, log) =
+                (writer.table("t").await.unwrap(), writer.stream("t.events").await.unwrap());
+            let mut subscription = match has_prefix {
+                true => db.subscribe_with("c", &[], options().prefix("t")).await.unwrap(),
+                false => {
+                    let listed = db.find("t").await.unwrap();
+                    db.subscribe_with("d", &[&listed, &events], options()).await.unwrap()
+                }
+            };
+            let delete = writer.run_with(RunOptions::new(), async |tx| {
+                tx.delete_table(&table).await?;
+                tx.append(&log, "in the deleting commit")
+            });
+            let deletion = delete.await.unwrap().version;
+            while let Ok(batch) = subscription.next_batch().await {
+                assert!(batch.version < deletion, "{batch:?} is not before {deletion}");
+            }
         }
     });
 }
@@ -127,9 +165,10 @@ fn a_stopped_consumer_gets_a_reset_until_it_has_checkpointed_the_new_rows() {
             replace(&db, "t.replaced", "new").await;
             node.cli(&["stream", "compact", "t.replaced"]);
             let first = open(&copy).await.next_batch().await.unwrap();
-            assert!(first.reset == ["t.replaced"] && first.may_be_partial, "{first:?}");
+            assert_eq!(first.reset, ["t.replaced"]);
             for expected in [&["t.replaced"][..], &[]] {
                 copy.follow(&db, &mut open(&copy).await).await.unwrap();
+                copy.resets.dedup();
                 assert_eq!(core::mem::take(&mut copy.resets), expected);
                 assert_eq!(
                     (copy.keys().as_str(), copy.event_count),
@@ -191,6 +230,38 @@ fn a_running_consumer_gets_a_reset_and_no_other_record_twice() {
 }
 
 #[test]
+fn the_rows_of_the_replacing_commit_follow_its_only_reset() {
+    let by_prefix = || options().prefix("t");
+    for (is_listed, options) in
+        [(true, options()), (false, by_prefix()), (false, by_prefix().continue_after_deletions())]
+    {
+        with_node(async |_, db| {
+            let schema = &"k int primary key".parse().unwrap();
+            let old = db.typed_table("t", schema).await.unwrap();
+            put(&db, &old, "[1]", r#"{"k":1}"#).await;
+            let listed = Vec::from_iter(is_listed.then(|| old.stream()));
+            let mut subscription =
+                db.subscribe_with("c", &listed, options.deliver_resets()).await.unwrap();
+            let mut copy = Replica::default();
+            copy.follow(&db, &mut subscription).await.unwrap();
+            let replace = db.run_with(RunOptions::new(), async |tx| {
+                tx.delete_table(&old).await?;
+                tx.put(&tx.create_table("t", schema).await?, "[2]", r#"{"k":2}"#)
+            });
+            let version = replace.await.unwrap().version;
+            let mut resets = Vec::new();
+            for _ in 0..8 {
+                let batch = subscription.next_batch().await.unwrap();
+                resets.extend(batch.reset.iter().map(|_| batch.version));
+                copy.apply(batch);
+                db.append(&db.stream("other").await.unwrap(), "moves the watermark").await.unwrap();
+            }
+            assert_eq!((copy.keys().as_str(), resets), ("t/[2]", vec![version]));
+        });
+    }
+}
+
+#[test]
 fn a_consumer_by_prefix_outlasts_the_deletion_of_one_table_after_another() {
     with_node(async |_, db| {
         let mut tables = Vec::new();
@@ -218,9 +289,14 @@ fn a_consumer_by_prefix_outlasts_the_deletion_of_one_table_after_another() {
 }
 
 #[test]
-fn resets_need_all_rows() {
-    with_node(async |_, db| {
+fn resets_begin_with_all_rows() {
+    with_node(async |node, db| {
         let table = db.table("t").await.unwrap();
+        put(&db, &table, "k", "1").await;
+        node.cli(&["stream", "compact", "t"]);
+        let (mut copy, first) = (Replica::default(), options().start(Start::After(Version::ZERO)));
+        copy.catch_up(&db, "c", &[table.stream()], first.deliver_resets()).await.unwrap();
+        assert_eq!(copy.keys(), "t/k");
         let newest = options().start(Start::Newest).deliver_resets();
         assert_eq!(code(db.subscribe_with("c", &[table.stream()], newest).await), Code::Malformed);
     });

@@ -60,7 +60,7 @@ impl Schema {
             }
             _ => Err(mismatch(
                 "a typed table takes puts and deletes of a key; give one with a current command line or \
-                 SDK, the API or Kafka",
+                 SDK, the API or Kafka. If the key has changed, open the table again",
             )),
         }
     }

@@ -143,9 +143,10 @@ async fn check_read(
 /// over.
 pub(super) async fn forget_replaced(cursors: &Cursors, tables: &[StreamId]) -> Result<()> {
     let db = &cursors.db;
-    let own = if tables.is_empty() { Vec::new() } else { last_cursors(cursors).await? };
-    let Some(after) = own.iter().map(|cursor| cursor.checkpoint).min() else { return Ok(()) };
-    let selectors = tables.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let selectors = tables.iter().copied().map(Selector::Predecessors).collect();
     let catalog = db.look_up(selectors).await?;
     let former = tables.iter().flat_map(|id| catalog.predecessors(*id));
     let former =

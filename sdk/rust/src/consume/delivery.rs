@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::Entry;
+use common::catalog::{Entry, Kind};
 use common::internal::KeyCodec;
 use futures_util::{Stream, stream};
 
@@ -25,6 +25,10 @@ pub(super) struct Delivery {
     positions: Option<Positions>,
     snapshots: Snapshots,
     annotations: Option<Annotations>,
+    /// See [`Reset::deletions`](super::reset::Reset::deletions).
+    resets: BTreeSet<(Version, String)>,
+    /// Those among its streams.
+    tables: BTreeSet<StreamId>,
     /// The rest of one pull.
     pulled: VecDeque<Batch>,
     /// The version and commit time of the last batch.
@@ -39,12 +43,12 @@ pub(super) struct Delivery {
 
 impl Delivery {
     /// Delivers the versions after `after`. A prefix comes with the streams that are listed beside it. With a
-    /// prefix or annotations, `positions` includes the catalog.
+    /// prefix, annotations or a table, `positions` includes the catalog.
     pub(super) fn start(
         cursors: Cursors,
         streams: &[&crate::Stream],
         positions: Positions,
-        annotations: Option<Annotations>,
+        (annotations, resets): (Option<Annotations>, BTreeSet<(Version, String)>),
         (after, opened): (Version, Version),
         prefix: Option<(String, BTreeSet<StreamId>)>,
         watermarks: Option<Duration>,
@@ -57,6 +61,8 @@ impl Delivery {
             positions: Some(positions),
             snapshots: Snapshots::default(),
             annotations,
+            resets,
+            tables: streams.iter().filter(|of| of.is_table()).map(|of| of.id).collect(),
             pulled: VecDeque::new(),
             last: (after, WallTime(0)),
             opened,
@@ -67,6 +73,10 @@ impl Delivery {
         stream::try_unfold(Box::new(delivery), |mut delivery| async move {
             let mut batch = delivery.next().await?;
             delivery.annotations.iter_mut().for_each(|of| of.annotate(&mut batch));
+            while delivery.resets.first().is_some_and(|(version, _)| *version <= batch.version) {
+                let name = delivery.resets.pop_first().map(|(_, name)| name);
+                batch.reset.extend(name.filter(|name| !batch.reset.contains(name)));
+            }
             delivery.last = (batch.version, batch.commit_time);
             Ok(Some((batch, delivery)))
         })
@@ -77,6 +87,7 @@ impl Delivery {
             self.snapshots = Snapshots::open(&self.cursors.db, &positions).await?;
         }
         let annotated = self.annotations.as_ref().and_then(Annotations::next_version);
+        let annotated = annotated.into_iter().chain(self.resets.first().map(|of| of.0)).min();
         if let Some(version) = self.snapshots.next_version() {
             let mut batch = self.next_through(version.min(annotated.unwrap_or(version))).await?;
             self.snapshots.fill(&mut batch).await?;
@@ -109,6 +120,10 @@ impl Delivery {
             self.check_deletion()?;
             let batches = self.follower.next(Some(version)).await?;
             self.accept(batches).await?;
+        }
+        if self.pulled.is_empty() && self.deletion.is_some_and(|(_, deletion)| deletion <= version)
+        {
+            self.check_deletion()?;
         }
         let next = self.pulled.pop_front_if(|batch| batch.version <= version);
         Ok(next.unwrap_or_else(|| Batch::new(version, self.last.1)))
@@ -149,10 +164,18 @@ impl Delivery {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
                 if entry.is_deletion() && new.is_empty() && self.follower.reads(entry.stream) {
                     match self.cursors.on_deletion {
+                        // A position after it would say that the table's rows are discarded (I42).
+                        OnDeletion::Fail if self.tables.contains(&entry.stream) => {
+                            self.deletion.get_or_insert((entry.stream, batch.version));
+                            return Ok(());
+                        }
                         OnDeletion::Fail => {
                             self.deletion.get_or_insert((entry.stream, batch.version));
                         }
-                        OnDeletion::Continue => batch.deleted.push(entry.stream),
+                        OnDeletion::Continue => {
+                            self.tables.remove(&entry.stream);
+                            batch.deleted.push(entry.stream);
+                        }
                     }
                 }
                 if let Some(name) =
@@ -161,6 +184,7 @@ impl Delivery {
                     let schema = entry.properties.as_ref().and_then(|of| of.schema.as_ref());
                     let typed = schema.filter(|of| KeyCodec::new(entry.kind, Some(of)).is_typed());
                     self.follower.typed.0.extend(typed.map(|of| (entry.stream, of.clone())));
+                    self.tables.extend((entry.kind == Kind::Table).then_some(entry.stream));
                     if !self.follower.reads(entry.stream) {
                         new.push((entry.stream, batch.version.minus_saturating(1)));
                     }

@@ -183,7 +183,7 @@ impl Database {
         }
         cursors.on_reset = options.on_reset;
         cursors.check_count(0)?;
-        let position = (given, lost);
+        let position = (start, lost);
         let mut reset = Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position)).await?;
         let mut progress = options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
         reset.drop_cursors(&cursors).await?;
@@ -214,7 +214,9 @@ impl Database {
 
         let whole_after = positions.starts.values().copied().max().unwrap_or(given);
         let checkpoint = checkpoints.values().copied().min().unwrap_or(given);
-        let joined = listed_at.or(options.annotates.then_some(latest));
+        // Without the catalog among its streams, a pull notices a deletion only some versions later.
+        let has_tables = all.iter().any(|stream| stream.is_table());
+        let joined = listed_at.or((options.annotates || has_tables).then_some(latest));
         positions.starts.extend(joined.map(|version| (StreamId::CATALOG, version)));
         let after = checkpoints.into_values().chain(joined).min().unwrap_or(given);
         let mut annotations = None;
@@ -230,7 +232,7 @@ impl Database {
             cursors.clone(),
             &all,
             positions,
-            annotations,
+            (annotations, reset.deletions.clone()),
             (after, checkpoint.min(after)),
             prefix,
             options.watermarks,
@@ -239,7 +241,7 @@ impl Database {
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
-        let whole_after = whole_after.max(reset.whole_from);
+        let whole_after = whole_after.max(reset.whole_from());
         Ok(Opened { cursors, streams, pull, after, whole_after, begins_unfinished, reset, numbers })
     }
 }

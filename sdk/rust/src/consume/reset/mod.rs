@@ -14,7 +14,7 @@ use common::internal::Selector;
 pub(super) use self::resumer::{Resumer, is_reset_due};
 use super::cursors::{Cursors, Stored};
 use super::prefix::lowest_applied;
-use crate::{Database, Error, Result, Stream, StreamId, Version};
+use crate::{Database, Error, Result, Start, Stream, StreamId, Version};
 
 /// What a subscription does if its consumer may have rows that a table has lost without a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,12 +24,16 @@ pub(super) enum OnReset {
     Deliver,
 }
 
-/// The reset with which a subscription begins.
+/// The resets that a subscription finds when it opens.
 #[derive(Default)]
 pub(super) struct Reset {
+    /// Those that come first.
     pub(super) names: BTreeSet<String>,
-    /// Earlier versions lack the rows of a table that was deleted later.
-    pub(super) whole_from: Version,
+    /// Those that come with the version that has deleted the table. So a consumer that stores it can tell
+    /// whether a restore has lost that deletion.
+    pub(super) deletions: BTreeSet<(Version, String)>,
+    /// The consumer's position was lost, and with it any table that is missing now.
+    pub(super) is_restore: bool,
     /// The tables that are read from their oldest rows, wherever their cursors are.
     restarted: BTreeSet<StreamId>,
 }
@@ -64,12 +68,12 @@ impl OnReset {
 }
 
 impl Reset {
-    /// `given` is the version after which the caller starts, or zero, and `lost` says why it cannot.
+    /// `lost` says why the caller cannot start where it wanted.
     pub(super) async fn find(
         cursors: &Cursors,
         streams: &[&Stream],
         prefix: Option<&str>,
-        (given, lost): (Version, Option<Lost>),
+        (start, lost): (Start, Option<Lost>),
     ) -> Result<Self> {
         let (db, mut reset) = (&cursors.db, Self::default());
         let tables = Vec::from_iter(streams.iter().copied().filter(|of| of.is_table()));
@@ -80,9 +84,17 @@ impl Reset {
             }
             tables.iter().for_each(|table| reset.restart(table));
             if let Some(prefix) = prefix {
-                reset.add_deleted(db, prefix, restored).await?;
+                reset
+                    .names
+                    .extend(deleted_tables(db, prefix, restored).await?.into_iter().map(|of| of.1));
             }
+            reset.is_restore = true;
             return Ok(reset);
+        }
+        let given = start.given();
+        // It has stored no version yet, or that of a reset. Compaction may have trimmed the first records.
+        if cursors.on_reset == OnReset::Deliver && start == Start::After(Version::ZERO) {
+            tables.iter().for_each(|table| reset.restart(table));
         }
         let has_cursors = given == Version::ZERO && !cursors.name().is_empty();
         if has_cursors
@@ -110,11 +122,17 @@ impl Reset {
                 let position_of = |id| stored.get(&id).and_then(|of| of.checkpoint());
                 reset.add_replaced(db, &tables, |id| position_of(id).unwrap_or(position)).await?;
                 if let Some(prefix) = prefix {
-                    reset.add_deleted(db, prefix, position).await?;
+                    reset.deletions.extend(deleted_tables(db, prefix, position).await?);
+                    reset.forget_passed(&tables, position_of);
                 }
             }
         }
         Ok(reset)
+    }
+
+    /// Earlier versions lack the changes of a table that was deleted later.
+    pub(super) fn whole_from(&self) -> Version {
+        self.deletions.last().map_or(Version::ZERO, |(version, _)| *version)
     }
 
     pub(super) fn restarts(&self, table: StreamId) -> bool {
@@ -143,6 +161,20 @@ impl Reset {
         self.names.extend(unread.map(|of| of.name().to_owned()));
     }
 
+    /// A table's own cursor may be after the deletion of an earlier one, whose reset would discard its rows.
+    fn forget_passed(
+        &mut self,
+        tables: &[&Stream],
+        position: impl Fn(StreamId) -> Option<Version>,
+    ) {
+        if !self.deletions.is_empty() {
+            let positions =
+                BTreeMap::from_iter(tables.iter().map(|of| (of.name(), position(of.id))));
+            let passed = |name: &str| positions.get(name).copied().flatten();
+            self.deletions.retain(|(deletion, name)| passed(name) < Some(*deletion));
+        }
+    }
+
     fn restart(&mut self, table: &Stream) {
         self.names.insert(table.name().to_owned());
         self.restarted.insert(table.id);
@@ -168,42 +200,24 @@ impl Reset {
         for table in successors {
             let deletion = former(table).and_then(|id| deletions.get(&id).copied());
             if let Some(deletion) = deletion.filter(|at| *at > position(table.id)) {
-                self.restart(table);
-                self.whole_from = self.whole_from.max(deletion);
-            }
-        }
-        Ok(())
-    }
-
-    /// The tables under a prefix that have no successor.
-    async fn add_deleted(&mut self, db: &Database, prefix: &str, position: Version) -> Result<()> {
-        let mut deleted = deleted_tables(db, prefix, position).await?;
-        deleted.retain(|(name, _)| !self.names.contains(name));
-        if deleted.is_empty() {
-            return Ok(());
-        }
-        let live =
-            db.look_up(deleted.iter().map(|of| Selector::Name(of.0.clone())).collect()).await?;
-        for (name, deletion) in deleted {
-            if live.find(&name).is_none_or(|id| live.kind(id) != Some(Kind::Table)) {
-                self.names.insert(name);
-                self.whole_from = self.whole_from.max(deletion);
+                self.restarted.insert(table.id);
+                self.deletions.insert((deletion, table.name().to_owned()));
             }
         }
         Ok(())
     }
 }
 
-/// The names and deletions of the tables under `prefix` that were deleted after a version.
+/// The deletions and names of the tables under `prefix` that were deleted after a version.
 async fn deleted_tables(
     db: &Database,
     prefix: &str,
     after: Version,
-) -> Result<Vec<(String, Version)>> {
+) -> Result<Vec<(Version, String)>> {
     let mut deleted = db.deleted_under(prefix, after).await?;
     deleted.retain(|_, of| of.kind == Kind::Table);
     let ids = Vec::from_iter(deleted.keys().copied());
     let deletions = db.retrying(|| db.0.session.deletions(ids.clone())).await?;
     let later = deletions.into_iter().filter(|(_, deletion)| *deletion > after);
-    Ok(later.filter_map(|(id, deletion)| Some((deleted.remove(&id)?.name, deletion))).collect())
+    Ok(later.filter_map(|(id, deletion)| Some((deletion, deleted.remove(&id)?.name))).collect())
 }

@@ -3,7 +3,6 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::Kind;
 use common::internal::Selector;
 use futures_util::stream;
 
@@ -129,8 +128,10 @@ impl Told {
     fn note_opened(&mut self, opened: &Opened) {
         let tables = opened.streams.iter().filter(|of| of.is_table());
         let tables = BTreeMap::from_iter(tables.map(|of| (of.id, of.name().to_owned())));
-        // Among them are the tables whose creation a restore has lost.
-        let gone = self.tables.iter().filter(|(id, _)| !tables.contains_key(id));
+        let gone = self
+            .tables
+            .iter()
+            .filter(|(id, _)| opened.reset.is_restore && !tables.contains_key(id));
         let reset = BTreeSet::from_iter(gone.map(|(_, name)| name).chain(&opened.reset.names));
         let created = opened.streams.iter().filter(|of| !self.streams.contains(&of.id));
         let batch = Batch {
@@ -143,7 +144,7 @@ impl Told {
         self.next = (!batch.reset.is_empty() || !batch.created.is_empty()).then_some(batch);
         self.streams = opened.streams.iter().map(Stream::id).collect();
         self.tables = tables;
-        self.whole_from = opened.reset.whole_from;
+        self.whole_from = opened.reset.whole_from();
     }
 
     /// The batch has a reset for each table that it creates.
@@ -192,13 +193,13 @@ async fn open(
     }
 }
 
-/// Whether a checkpoint has failed only for the cause of a reset that the subscription will deliver.
+/// Whether a checkpoint has failed for a cause that the next read will meet too.
 pub(in crate::consume) async fn is_reset_due(cursors: &Cursors, error: &Error) -> bool {
     cursors.on_reset == OnReset::Deliver
         && has_reset(&cursors.db, error, cursors.all().into_iter()).await.unwrap_or(false)
 }
 
-/// Whether a restore, or the deletion of a table among `streams`, explains `error`.
+/// Whether a restore explains `error`, or one of `streams` is gone.
 async fn has_reset(
     db: &Database,
     error: &Error,
@@ -208,6 +209,6 @@ async fn has_reset(
         return Ok(error.code() == Code::AbandonedVersion);
     }
     let streams = Vec::from_iter(streams);
-    let catalog = db.look_up(streams.iter().copied().map(Selector::Deleted).collect()).await?;
-    Ok(streams.iter().any(|id| catalog.deleted_kind(*id) == Some(Kind::Table)))
+    let catalog = db.look_up(streams.iter().copied().map(Selector::Id).collect()).await?;
+    Ok(streams.iter().any(|id| !catalog.contains(*id)))
 }
