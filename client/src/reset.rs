@@ -127,7 +127,6 @@ impl Rollback {
     }
 
     /// For a consumer with such a cursor on a table.
-    #[must_use]
     pub fn refusal(self, consumer: &str, table: &str) -> Error {
         let detail = format!(
             "the cluster was restored to {}, and consumer {consumer:?} may have rows of {table:?} from lost \

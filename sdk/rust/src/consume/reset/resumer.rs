@@ -22,6 +22,8 @@ pub(in crate::consume) struct Resumer {
     options: SubscribeOptions,
     checkpointer: Checkpointer,
     pull: Pull,
+    /// A version from before `pull` was opened.
+    began: Version,
     told: Told,
 }
 
@@ -42,13 +44,13 @@ impl Resumer {
         listed: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
-        let opened = open(db, consumer, listed, &options, Opener::Consumer).await?;
+        let (opened, began) = open(db, consumer, listed, &options, Opener::Consumer).await?;
         let mut told = Told::default();
         told.streams.extend(opened.streams.iter().map(Stream::id));
         told.note_opened(&opened);
         let listed = listed.iter().map(|stream| (*stream).clone()).collect();
         Ok(Subscription::new(opened).wrap(|pull, checkpointer| {
-            let resumer = Box::new(Self { listed, options, checkpointer, pull, told });
+            let resumer = Box::new(Self { listed, options, checkpointer, pull, began, told });
             stream::try_unfold(resumer, |mut resumer| async move {
                 Ok(resumer.next().await?.map(|batch| (batch, resumer)))
             })
@@ -66,10 +68,11 @@ impl Resumer {
             };
             let cursors = self.checkpointer.cursors();
             let tables = self.told.tables.keys().copied();
-            if !has_reset(&cursors.db, &error, tables).await? {
+            if !has_reset(&cursors.db, &error, tables, self.began).await? {
                 return Err(error);
             }
-            let opened = Box::pin(self.open_again(&cursors)).await?;
+            let (opened, began) = Box::pin(self.open_again(&cursors)).await?;
+            self.began = began;
             self.told.note_opened(&opened);
             self.checkpointer.replace(opened.cursors, opened.after);
             self.pull = opened.pull;
@@ -78,7 +81,7 @@ impl Resumer {
 
     /// Waits for the listed tables for up to [`Limits::timeout`](crate::Limits::timeout), because DROP and
     /// CREATE may be two commits.
-    async fn open_again(&mut self, cursors: &Cursors) -> Result<Opened> {
+    async fn open_again(&mut self, cursors: &Cursors) -> Result<(Opened, Version)> {
         let db = &cursors.db;
         let options = self.options.clone().start(match self.checkpointer.delivered() {
             Version::ZERO => Start::Oldest,
@@ -168,26 +171,29 @@ impl Told {
     }
 }
 
-/// Starts over if a table under the prefix is deleted after it was listed.
+/// Starts over if a table under the prefix is deleted or lost after it was listed. Also returns a version
+/// from before its last attempt.
 async fn open(
     db: &Database,
     consumer: &str,
     listed: &[&Stream],
     options: &SubscribeOptions,
     opener: Opener,
-) -> Result<Opened> {
+) -> Result<(Opened, Version)> {
     let deadline = db.deadline(db.0.limits.timeout);
     loop {
         let began = db.latest_version().await?;
         let error =
             match db.open_subscription(Some(consumer), listed, options.clone(), opener).await {
                 Err(error) if AFTER_DELETION.contains(&error.code()) => error,
-                opened => return opened,
+                opened => return Ok((opened?, began)),
             };
         let Some(prefix) = options.prefix.as_ref().filter(|_| db.0.clock.now() < deadline) else {
             return Err(error);
         };
-        if deleted_tables(db, prefix, began).await?.is_empty() {
+        if deleted_tables(db, prefix, began).await?.is_empty()
+            && !has_reset(db, &error, [].into_iter(), began).await?
+        {
             return Err(error);
         }
     }
@@ -196,19 +202,24 @@ async fn open(
 /// Whether a checkpoint has failed for a cause that the next read will meet too.
 pub(in crate::consume) async fn is_reset_due(cursors: &Cursors, error: &Error) -> bool {
     cursors.on_reset == OnReset::Deliver
-        && has_reset(&cursors.db, error, cursors.all().into_iter()).await.unwrap_or(false)
+        && has_reset(&cursors.db, error, cursors.all().into_iter(), Version::MAX)
+            .await
+            .unwrap_or(false)
 }
 
-/// Whether a restore explains `error`, or one of `streams` is gone.
+/// Whether `error` may come from a restore after `began`, or from one of `streams` being gone.
 async fn has_reset(
     db: &Database,
     error: &Error,
     streams: impl Iterator<Item = StreamId>,
+    began: Version,
 ) -> Result<bool> {
     if !AFTER_DELETION.contains(&error.code()) {
         return Ok(error.code() == Code::AbandonedVersion);
     }
     let streams = Vec::from_iter(streams);
-    let catalog = db.look_up(streams.iter().copied().map(Selector::Id).collect()).await?;
-    Ok(streams.iter().any(|id| !catalog.contains(*id)))
+    let selectors = streams.iter().copied().map(Selector::Id).chain([Selector::Last]);
+    let catalog = db.look_up(selectors.collect()).await?;
+    let is_restored = catalog.forks().any(|fork| fork.version > began);
+    Ok(is_restored || streams.iter().any(|id| !catalog.contains(*id)))
 }
