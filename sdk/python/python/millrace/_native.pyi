@@ -24,8 +24,9 @@ __all__ = [
 _T = TypeVar("_T")
 _Record: TypeAlias = tuple[int, int, int, int, bytes, bytes, int | None, list[tuple[bytes, bytes]]]
 _Schema: TypeAlias = tuple[list[tuple[str, str, bool]], list[str], int, bool, str | None, str | None]
+_Schemas: TypeAlias = list[tuple[int, _Schema]]
 _Batch: TypeAlias = tuple[
-    int, int, list[_Record], bool, list[tuple[int, str]], list[int], bool, list[tuple[int, _Schema]], list[str]
+    int, int, list[_Record], bool, list[tuple[int, str]], list[int], bool, _Schemas, list[str]
 ]
 _Bounds: TypeAlias = tuple[Data | None, ...]
 _Options: TypeAlias = tuple[float | None, bytes | None]
