@@ -95,12 +95,12 @@ record PlanNode(Object node) {
         return kind().matches("Exchange|Union|(MiniBatch|Watermark)Assigner");
     }
 
-    /** The inputs whose rows it stores with a TTL. */
-    List<PlanNode> expiringInputs() {
+    /** The indexes of the inputs whose rows it stores with a TTL. */
+    List<Integer> expiringInputs() {
         var states = has("stateMetadataList") ? list("stateMetadataList") : null;
         return states == null ? List.of() : states.stream()
                 .filter(state -> !Duration.ZERO.equals(Fields.read(state, "stateTtl")))
-                .map(state -> inputs().get((Integer) Fields.read(state, "stateIndex"))).toList();
+                .map(state -> (Integer) Fields.read(state, "stateIndex")).toList();
     }
 
     boolean isInsertOnly() {

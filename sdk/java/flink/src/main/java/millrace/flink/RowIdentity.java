@@ -44,14 +44,20 @@ final class RowIdentity {
         return IntStream.range(0, node.columns().size()).filter(column -> isStable(node, column));
     }
 
-    /** Whether a Millrace scan keeps each row until it retracts it, regardless of the state's TTL. */
+    /**
+     * Whether its rows come only from those that Millrace scans keep regardless of the state's TTL. Then they
+     * leave with those, so storing them needs no TTL either.
+     */
     static boolean isKeptByScan(PlanNode node) {
-        return switch (node.kind()) {
-            case "TableSourceScan" -> !node.isInsertOnly() && (node.source() instanceof TypedSource
-                    || node.source() instanceof SqlSource formatted && !formatted.formatHasChanges());
-            case "Calc" -> isKeptByScan(node.inputs().get(0));
-            default -> allForwarded(node, RowIdentity::isKeptByScan);
-        };
+        if (node.isInsertOnly()) {
+            return false;
+        }
+        if (node.kind().equals("TableSourceScan")) {
+            return node.source() instanceof TypedSource
+                    || node.source() instanceof SqlSource formatted && !formatted.formatHasChanges();
+        }
+        var inputs = forwardedInputs(node).isEmpty() ? node.inputs() : forwardedInputs(node);
+        return !inputs.isEmpty() && inputs.stream().allMatch(RowIdentity::isKeptByScan);
     }
 
     private static boolean isStable(PlanNode node, int column) {

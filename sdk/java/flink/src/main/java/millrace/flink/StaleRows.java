@@ -9,21 +9,24 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
+import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.ReadableConfig;
 import org.apache.flink.streaming.api.datastream.DataStream;
+import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.table.connector.ProviderContext;
 import org.apache.flink.types.RowKind;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Finds the old values that a query needs and no operator stores. It adds {@link StoredMatches} where that
- * is possible, and reports the rest. From the sink to the sources, it follows the columns in which a
- * retraction must equal its row.
+ * Finds the old values that a query needs and no operator keeps. It adds {@link StoredMatches} or lengthens a
+ * {@link StateTtl} where that is possible, and reports the rest. From the sink to the sources, it follows the
+ * columns in which a retraction must equal its row.
  */
 final class StaleRows {
     private static final Logger LOG = LoggerFactory.getLogger(StaleRows.class);
@@ -31,6 +34,7 @@ final class StaleRows {
     private static final int ROW_COUNT = -1;
 
     private final ReadableConfig job;
+    private final Policy policy;
     private final Set<String> problems = new LinkedHashSet<>();
     // The joins that must store their matches, with the columns needed of each.
     private final Map<PlanNode, Set<Integer>> joins = new LinkedHashMap<>();
@@ -38,18 +42,19 @@ final class StaleRows {
     private final Set<Map.Entry<PlanNode, Set<Integer>>> visited = new HashSet<>();
     private final Set<PlanNode> scansWithoutOldRows = new HashSet<>();
 
-    private StaleRows(ReadableConfig job) {
+    private StaleRows(ReadableConfig job, Policy policy) {
         this.job = job;
+        this.policy = policy;
     }
 
     /** Only warns by default: such a query is correct if the values never change, which no plan shows. */
     static void prevent(
             ProviderContext context, DataStream<?> rows, MutationEncoder target, Configuration options) {
-        var query = new StaleRows(rows.getExecutionEnvironment().getConfiguration());
         var policy = Policy.of(options);
+        var query = new StaleRows(rows.getExecutionEnvironment().getConfiguration(), policy);
         try {
-            query.visitSink(PlanNode.ofSink(context), target.key());
-            query.storeMatches(target.stream(), policy);
+            query.visitSink(PlanNode.ofSink(context), rows.getTransformation(), target.key());
+            query.storeMatches(target.stream());
         } catch (RuntimeException error) {
             query.problems.add("Its plan could not be checked: " + error);
         }
@@ -63,7 +68,7 @@ final class StaleRows {
         System.err.println("WARNING: " + message.replaceAll("\\p{Cc}", "?"));
     }
 
-    private void storeMatches(String target, Policy policy) {
+    private void storeMatches(String target) {
         joins.forEach((join, needed) -> {
             // Without retractions, the stored rows would never be removed.
             if (scansWithoutOldRows.stream().anyMatch(join.inputs().get(0)::reads)) {
@@ -81,8 +86,8 @@ final class StaleRows {
         });
     }
 
-    private void visitSink(PlanNode sink, int[] key) {
-        checkTtl(sink);
+    private void visitSink(PlanNode sink, Transformation<?> last, int[] key) {
+        keepRows(sink, () -> materializer(last));
         var input = sink.inputs().get(0);
         // The materializer finds a row by the query's key.
         int[] identity = sink.is("upsertMaterialize") ? sink.get("inputUpsertKey", int[].class) : key;
@@ -94,7 +99,7 @@ final class StaleRows {
         if (!visited.add(Map.entry(node, needed))) {
             return;
         }
-        checkTtl(node);
+        keepRows(node, node::transformation);
         if (node.passesRows()) {
             node.inputs().forEach(input -> visit(input, needed));
             return;
@@ -115,12 +120,29 @@ final class StaleRows {
     }
 
     /** Flink ignores the retraction of a row that has expired. */
-    private void checkTtl(PlanNode node) {
-        if (!node.expiringInputs().stream().allMatch(PlanNode::isInsertOnly)) {
+    private void keepRows(PlanNode node, Supplier<Transformation<?>> step) {
+        for (int index : node.expiringInputs()) {
+            var input = node.inputs().get(index);
+            if (input.isInsertOnly() || mustNotExpire(input) && StateTtl.lengthen(step.get(), index)) {
+                continue;
+            }
             String name = node.kind().equals("Sink") ? "Flink's upsert materializer" : "A " + node.kind();
             problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
                     + "Unset table.exec.state.ttl.");
         }
+        if (node.kind().equals("TemporalJoin") && mustNotExpire(node.inputs().get(1))) {
+            StateTtl.disableCleanup(node);
+        }
+    }
+
+    private boolean mustNotExpire(PlanNode input) {
+        return policy != Policy.WARN && RowIdentity.isKeptByScan(input);
+    }
+
+    /** The sink's node has no step yet, and the planner may add others after this one. */
+    private static Transformation<?> materializer(Transformation<?> last) {
+        boolean isKeyed = last instanceof OneInputTransformation<?, ?> step && step.getStateKeyType() != null;
+        return isKeyed ? last : materializer(last.getInputs().get(0));
     }
 
     private void visitScan(PlanNode scan, Set<Integer> needed) {

@@ -23,7 +23,7 @@ class StaleRowsTest extends SqlTestBase {
     private static final String TEMPORAL = " JOIN timed_prices FOR SYSTEM_TIME AS OF o.t p ON o.n = p.k";
     private static final String ASYNC = " JOIN tens FOR SYSTEM_TIME AS OF o.t p ON o.n = p.k";
     private static final String INSERTS = " /*+ OPTIONS('scan.insert-only' = '*') */";
-    private static final String SUM = "0, SUM(n) FROM orders";
+    private static final String SUM = "0, SUM(n) FROM changes";
     private static final String LEFT = "o.k, p.n FROM live o LEFT" + LOOKUP;
     private static final String BY_PRICE = "COALESCE(p.n, 0) + o.k, o.k FROM live o LEFT" + LOOKUP;
     private static final String REFUSING = " /*+ OPTIONS('sink.refuse-stale-rows' = 'true') */ SELECT ";
@@ -99,10 +99,11 @@ class StaleRowsTest extends SqlTestBase {
 
     @ParameterizedTest
     @ValueSource(strings = {
-        "* FROM orders UNION ALL SELECT * FROM prices",
+        "* FROM orders UNION ALL SELECT * FROM upserts",
         SUM,
         "0, SUM(n) FROM (SELECT k, MAX(n) n FROM events GROUP BY k)",
-        "o.k, p.n FROM orders o JOIN prices p ON o.k = p.k",
+        "0, SUM(p.n) FROM events e JOIN prices p ON e.k = p.k",
+        "o.k, p.n FROM changes o JOIN prices p ON o.k = p.k",
     })
     void theStateOfRowsThatChangeMustNotExpire(String query) {
         assertDoesNotThrow(() -> plan(query));
@@ -113,7 +114,7 @@ class StaleRowsTest extends SqlTestBase {
     @ValueSource(strings = {
         "* FROM orders",
         "k, SUM(n) FROM events GROUP BY k",
-        "/*+ STATE_TTL('orders' = '0s') */ k, SUM(n) FROM orders GROUP BY k",
+        "/*+ STATE_TTL('changes' = '0s') */ k, SUM(n) FROM changes GROUP BY k",
     })
     void otherStateMayExpire(String query) {
         assertDoesNotThrow(() -> plan(query, TTL, "table.exec.sink.upsert-materialize=NONE"));

@@ -179,12 +179,12 @@ class StoredMatchesTest extends SqlTestBase {
 
     @Test
     void matchesWithATtlAreRetractedToo() throws Exception {
-        var job = run("o.n, p.n * o.c FROM (SELECT /*+ STATE_TTL('orders' = '0s') */ n, "
-                + "CAST(COUNT(*) AS INT) c, PROCTIME() t FROM orders GROUP BY n) o JOIN prices" + ON,
-                "table.exec.state.ttl=1h", "table.exec.sink.upsert-materialize=NONE");
-        awaitRows("target", "1=200", job);
+        var job = start(withChanges(UNCHAINED, "table.exec.state.ttl=1h",
+                "table.exec.sink.upsert-materialize=NONE"),
+                REFUSING + " SELECT o.k, p.n FROM changes o JOIN prices" + ON);
+        awaitRows("target", "1=100 2=100", job);
         replaceAll();
-        awaitRows("target", "2=5", job);
+        awaitRows("target", "3=5", job);
         job.cancel().get();
     }
 
