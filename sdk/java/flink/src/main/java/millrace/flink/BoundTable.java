@@ -1,6 +1,8 @@
 package millrace.flink;
 
+import java.util.Optional;
 import millrace.client.Client;
+import millrace.v1.DescribeStreamResponse;
 import millrace.v1.Schema;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.execution.SuppressRestartsException;
@@ -10,26 +12,33 @@ record BoundTable(String name, long id) {
     static final long UNKNOWN_ID = 0;
 
     /** Creates a table only if that was missing when the job was planned, and the sink has not committed. */
-    static BoundTable open(Client client, Configuration options, String name, Schema schema, long plannedId) {
-        long id = plannedId == UNKNOWN_ID ? currentId(client, name) : plannedId;
-        if (id == UNKNOWN_ID && !hasCommitted(client, options)) {
-            id = client.createTyped(name, schema).getId();
+    static DescribeStreamResponse open(
+            Client client, Configuration options, String name, Schema schema, long plannedId) {
+        var found = Lookups.describe(client, name);
+        // It also fails for a table that another client has created meanwhile without a schema.
+        if (plannedId == UNKNOWN_ID && (found.isEmpty() ? !hasCommitted(client, options) : !isTyped(found))) {
+            client.createTyped(name, schema);
+            found = Lookups.describe(client, name);
         }
-        var table = new BoundTable(name, id);
-        table.check(client);
-        return table;
+        return found.filter(table -> plannedId == UNKNOWN_ID || table.getStream().getId() == plannedId)
+                .orElseThrow(() -> deleted(name));
     }
 
     void check(Client client) {
-        if (id == UNKNOWN_ID || currentId(client, name) != id) {
-            throw new SuppressRestartsException(new IllegalStateException("the target " + name
-                    + " was deleted, and this job would write only later changes: start a new job, with "
-                    + "a sink.name that has no progress"));
+        if (Lookups.describe(client, name).filter(table -> table.getStream().getId() == id).isEmpty()) {
+            throw deleted(name);
         }
     }
 
-    private static long currentId(Client client, String name) {
-        return Lookups.describe(client, name).map(found -> found.getStream().getId()).orElse(UNKNOWN_ID);
+    private static boolean isTyped(Optional<DescribeStreamResponse> found) {
+        return found.filter(table -> table.getStream().getIsTable() && table.getSchema().getIsTyped())
+                .isPresent();
+    }
+
+    private static SuppressRestartsException deleted(String name) {
+        return new SuppressRestartsException(new IllegalStateException("the target " + name
+                + " was deleted, and this job would write only later changes: start a new job, with "
+                + "a sink.name that has no progress"));
     }
 
     private static boolean hasCommitted(Client client, Configuration options) {

@@ -15,7 +15,6 @@ import java.util.UUID;
 import millrace.client.Client;
 import millrace.client.MillraceException;
 import millrace.v1.DescribeStreamResponse;
-import millrace.v1.Schema;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.metrics.Counter;
 
@@ -52,9 +51,8 @@ final class ChunkWriter {
     }
 
     /** The caller checks the rows. */
-    void openTyped(String name, Schema schema) {
-        client.createTyped(name, schema);
-        targets.put(name, client.describeStream(name));
+    void openTyped(String name, DescribeStreamResponse target) {
+        targets.put(name, target);
     }
 
     void add(Mutation mutation, int subtask) {

@@ -73,10 +73,15 @@ record ParallelSink(Configuration options, MutationEncoder encoder, Schema schem
             long bytesMax = Math.min(WRITER_BYTES_MAX, options.get(BUFFER_BYTES_MAX).getBytes());
             var chunks = new ChunkWriter(client, options, bytesMax,
                     context.metricGroup().getNumBytesSendCounter());
-            var table = schema == null || schema.getKeyCount() == 0
-                    ? null : BoundTable.open(client, options, encoder.stream(), schema, plannedId);
-            if (schema != null) {
-                chunks.openTyped(encoder.stream(), schema);
+            String name = encoder.stream();
+            BoundTable table = null;
+            if (schema != null && schema.getKeyCount() > 0) {
+                var target = BoundTable.open(client, options, name, schema, plannedId);
+                table = new BoundTable(name, target.getStream().getId());
+                chunks.openTyped(name, target);
+            } else if (schema != null) {
+                client.createTyped(name, schema);
+                chunks.openTyped(name, client.describeStream(name));
             }
             var sentRecords = context.metricGroup().getNumRecordsSendCounter();
             return new Writer(client, encoder, chunks, table, sentRecords);
