@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::Kind;
-use common::internal::{Selector, restored_cursor_refusal};
+use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::StreamState;
 use common::retention::Cursor;
 use common::{Code, StreamId, Version, WallTime};
@@ -29,6 +29,17 @@ pub struct Rollback {
     restored: Version,
     /// The latest commit time of the history that was kept.
     time: WallTime,
+}
+
+/// A write of a cursor that exists.
+#[derive(Clone, Debug)]
+pub struct CursorMove {
+    /// The cursor's stream.
+    pub stream: StreamId,
+    /// Its name.
+    pub consumer: String,
+    /// Whether the other cursors of its subscription follow it.
+    pub is_main: bool,
 }
 
 impl DeletedEnd {
@@ -128,6 +139,38 @@ impl Rollback {
         Ok(Some(Self { restored: fork.restored, time }))
     }
 
+    /// Fails if one of them moves a table's cursor that [a restore has set back](Rollback::has_restored).
+    pub async fn check_moves(session: &SessionHandle, moves: &[CursorMove]) -> Result<(), Error> {
+        let Some(rollback) = Self::find(session).await? else { return Ok(()) };
+        for own in moves.chunk_by(|a, b| a.consumer == b.consumer) {
+            let consumer = &own[0].consumer;
+            let moved = BTreeSet::from_iter(own.iter().map(|of| of.stream));
+            let scope = match own.iter().any(|of| of.is_main) {
+                true => LedgerScope::consumer(consumer),
+                false => LedgerScope::streams(moved.iter().copied()),
+            };
+            let name = consumer.clone();
+            let read = move |ledger: &LedgerReplica| {
+                let restored = ledger.streams_of(&name).filter(|(id, tags)| {
+                    let main = tags.subscription.map(|of| of.main);
+                    [*id].iter().chain(&main).any(|of| moved.contains(of))
+                        && ledger
+                            .inherited_cursor(*id, &name)
+                            .is_some_and(|of| rollback.has_restored(&of))
+                });
+                Vec::from_iter(restored.map(|(id, _)| id))
+            };
+            let (_, restored) = session.ledger_of(scope, read).await?;
+            let catalog =
+                session.look_up(restored.iter().copied().map(Selector::Id).collect()).await?;
+            let table = restored.into_iter().find(|id| catalog.kind(*id) == Some(Kind::Table));
+            if let Some(table) = table.and_then(|id| catalog.name(id)) {
+                return Err(rollback.refusal(consumer, table));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the cursor has not been written since the restore. Its consumer may have read lost commits.
     #[must_use]
     pub fn has_restored(self, cursor: &Cursor) -> bool {
@@ -136,6 +179,12 @@ impl Rollback {
 
     /// For a consumer with such a cursor on a table.
     pub fn refusal(self, consumer: &str, table: &str) -> Error {
-        restored_cursor_refusal(self.restored, consumer, table).into()
+        let detail = format!(
+            "the cluster was restored to {}, and consumer {consumer:?} may have rows of {table:?} from \
+             lost commits. Discard its rows, drop its cursor, and subscribe again. If nothing was lost, run \
+             `millrace cluster accept-restore`",
+            self.restored
+        );
+        Error::new(Code::AbandonedVersion, detail)
     }
 }

@@ -79,7 +79,6 @@ pub mod internal {
     pub use crate::data::catalog::new_stream::{NewStream, creates_typed, skipping_ids, skips_ids};
     pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
     pub use crate::data::catalog::replica::CatalogReplica;
-    pub use crate::data::catalog::rollback::restored_cursor_refusal;
     pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
     pub use crate::data::codec::{KeyCodec, StoredKey};
     pub use crate::data::packed::event_times::event_times;

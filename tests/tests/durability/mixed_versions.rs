@@ -421,3 +421,39 @@ impl Load {
         (self.stream, acknowledged)
     }
 }
+
+#[test]
+#[ignore = "needs a release with tables; run by scripts/upgrade"]
+fn an_old_client_cannot_move_a_restored_cursor_of_a_table() {
+    let nodes = &mut Deployment::new(1);
+    nodes.start_all().unwrap();
+    nodes.cli(&["table", "create", "t"]).unwrap();
+    nodes.cli(&["stream", "create", "e"]).unwrap();
+    nodes.cli(&["cursor", "create", "t", "kept"]).unwrap();
+    nodes.cli(&["cursor", "create", "t", "dropped"]).unwrap();
+    nodes.cli(&["cursor", "create", "e", "plain"]).unwrap();
+    let backup = nodes.root().join("backup");
+    let backup = backup.to_str().unwrap();
+    nodes.cli(&["backup", backup]).unwrap();
+
+    let nodes = &mut Deployment::new(1);
+    let mut restore = nodes.command(&["restore", "--dir=node-1", backup]);
+    restore.current_dir(nodes.root());
+    nodes.run(restore, "").unwrap();
+    nodes.start_all().unwrap();
+    nodes.cli(&["table", "put", "t", "k", "v"]).unwrap();
+    nodes.cli(&["append", "e", "v"]).unwrap();
+    nodes.client = old_binary();
+    let mut resume = |stream, cursor| nodes.cli(&["pull", stream, "--cursor", cursor]).map(drop);
+    assert_error(resume("t", "kept"), "abandoned_version");
+    assert_error(resume("t", "kept"), "abandoned_version");
+    resume("e", "plain").unwrap();
+    nodes.cli(&["cursor", "drop", "t", "dropped"]).unwrap();
+    nodes.cli(&["cursor", "create", "t", "dropped"]).unwrap();
+    assert_eq!(nodes.cli(&["pull", "t", "--cursor", "dropped"]).unwrap().len(), 1);
+
+    nodes.client = binary().to_owned();
+    nodes.cli(&["cluster", "accept-restore"]).unwrap();
+    nodes.client = old_binary();
+    assert_eq!(nodes.cli(&["pull", "t", "--cursor", "kept"]).unwrap().len(), 1);
+}

@@ -5,18 +5,6 @@
 
 use super::{Catalog, Fork, reused_offsets};
 use crate::message::catalog::Selector;
-use crate::{Code, Refusal, Version};
-
-/// For a consumer whose cursor on a table a restore has set back.
-#[must_use]
-pub fn restored_cursor_refusal(restored: Version, consumer: &str, table: &str) -> Refusal {
-    let detail = format!(
-        "the cluster was restored to {restored}, and consumer {consumer:?} may have rows of {table:?} from \
-         lost commits. Discard its rows, drop its cursor, and subscribe again. If nothing was lost, run \
-         `millrace cluster accept-restore`"
-    );
-    Refusal::new(Code::AbandonedVersion, detail)
-}
 
 #[doc(hidden)]
 impl Fork {
@@ -59,6 +47,7 @@ impl Selector {
 #[test]
 fn accepting_a_fork_covers_the_earlier_ones_and_a_salvage_is_no_rollback() {
     use super::Kind;
+    use crate::Version;
     let mut catalog = Catalog::default();
     for (restored, version, accepts, expected) in [
         (5, 10, None, Some(10)),

@@ -31,6 +31,7 @@ mod rejoin;
 mod released;
 mod reload;
 mod report;
+mod restored_cursors;
 mod row_expiry;
 mod service;
 mod services;

@@ -5,6 +5,8 @@ use std::task::{Context, Poll};
 
 use common::archive::Response;
 use common::internal::Settings;
+use common::transport::ConnectionId;
+use common::wire::Envelope;
 use common::{Endpoint, Halt, Message};
 use kafka_listener::Users;
 use node::ArchiveRequestId;
@@ -46,6 +48,8 @@ pub(super) enum ServiceEvent {
     Names(Result<Names, String>),
     /// For clients.
     Responses(Vec<(Endpoint, Message)>),
+    /// A message that the service has held, to be dispatched now.
+    Checked(ConnectionId, Box<Envelope>),
     Archive(ArchiveRequestId, Response),
     /// The start or the stop of the node may be able to go on.
     Progress,

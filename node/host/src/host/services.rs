@@ -18,17 +18,19 @@ use super::gateway::{Gateway, GatewayOptions};
 use super::http::Http;
 use super::monitor::Monitor;
 use super::network::Network;
+use super::restored_cursors::RestoredCursors;
 use super::service::{Service, ServiceEvent};
 use super::table_reads::TableReads;
 use crate::access::Lookups;
 use crate::own_client::OwnClient;
 
 pub(super) struct Services {
-    // The loop sends requests to these four.
+    // The loop sends requests to these five.
     pub(super) tables: TableReads,
     pub(super) names: Option<Lookups>,
     pub(super) archive: Option<ArchiveThreads>,
     pub(super) enforcer: Option<Enforcer>,
+    pub(super) restored_cursors: RestoredCursors,
     http: Option<Http>,
     gateway: Option<Gateway>,
     api: Option<Api>,
@@ -66,6 +68,7 @@ impl Services {
             archive: config.archive.as_ref().map(archive).transpose()?,
             tables: TableReads::start(node, store, client.another())?,
             enforcer: (!config.retention_pass.is_zero()).then(enforcer),
+            restored_cursors: RestoredCursors::new(client.another()),
             gateway: None,
             api: None,
             client,
@@ -119,6 +122,7 @@ impl Services {
         let all = [
             erase(&mut self.http),
             erase(&mut self.names),
+            Some(&mut self.restored_cursors),
             Some(&mut self.tables),
             erase(&mut self.archive),
             erase(&mut self.gateway),

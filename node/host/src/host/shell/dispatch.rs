@@ -148,7 +148,19 @@ impl Shell {
     }
 
     /// Hands a message of a known peer to its receiver.
-    fn dispatch(&mut self, id: ConnectionId, mut envelope: Envelope) {
+    fn dispatch(&mut self, id: ConnectionId, envelope: Envelope) {
+        let Some(known) = self.peers.get(id) else { return };
+        let may_move_cursors = known.is_client
+            && released_readers::is_released(known.protocol)
+            && matches!(envelope.message, Message::CommitRequest(_));
+        let checked = match may_move_cursors.then(|| node::internal::catalog(self.machine.node())) {
+            Some(Some(catalog)) => self.services.restored_cursors.hold(&catalog, id, envelope),
+            _ => Some(envelope),
+        };
+        checked.into_iter().for_each(|envelope| self.dispatch_checked(id, envelope));
+    }
+
+    pub(super) fn dispatch_checked(&mut self, id: ConnectionId, mut envelope: Envelope) {
         let Some(known) = self.peers.get(id) else { return };
         if let Message::Join(join) = &envelope.message {
             let chain = known.connection.peer_certificates();
@@ -172,14 +184,6 @@ impl Shell {
         }
         if let Message::CommitRequest(request) = &mut envelope.message
             && let Err(refusal) = check_features(self.feature_level(), request)
-        {
-            **request = common::transaction::refused(request, &refusal);
-        }
-        if let Message::CommitRequest(request) = &mut envelope.message
-            && known.is_client
-            && released_readers::is_released(known.protocol)
-            && let Some(catalog) = node::internal::catalog(self.machine.node())
-            && let Err(refusal) = released_readers::check_cursors(&catalog, request)
         {
             **request = common::transaction::refused(request, &refusal);
         }

@@ -315,6 +315,7 @@ impl Shell {
                 }
                 self.has_sent = true;
             }
+            ServiceEvent::Checked(id, envelope) => self.dispatch_checked(id, *envelope),
             ServiceEvent::Archive(id, mut response) => {
                 // An older node could not copy or serve a stream with evictions.
                 if let Response::Checked(_, evictions) = &mut response
