@@ -19,8 +19,13 @@ CREATE TABLE tickets (
 INSERT INTO tickets
     SELECT 'c' || n, n, (enum_range(NULL::urgency))[n % 3 + 1], n * interval '1 day', 'x' || n % 2, n,
         'c' || n || ' ', 'a', 'a'
-    FROM generate_series(1, 600) n
+    FROM generate_series(1, 600) n;
+CREATE TABLE tabs (shelf int, code char(3), PRIMARY KEY (shelf, code));
+INSERT INTO tabs VALUES
+    (1, 'a'), (1, E'a\\t'), (1, E'a\\n'), (1, 'b'), (2, 'a'), (2, E'a\\t'), (3, 'a'), (3, 'b')
 """
+# A control character sorts after the end of a key, but is stored before its padding.
+TAB_FILTERS = ("code >= 'a'", "code > 'a'", "code <= E'a\\t'", "code < E'a\\n'", "code IN ('a', E'a\\t')")
 # The table is larger than a scan's first page.
 EQUAL_QUERIES = (
     "SELECT code, other FROM {} ORDER BY code",
@@ -129,5 +134,13 @@ def captured_columns(context: Context, node: Millrace, ours: Connection) -> None
         for query in EQUAL_QUERIES:
             wanted = theirs.execute(query.format("tickets")).fetchall()
             expect_outcome(ours, query.format('"public.tickets"'), wanted)
+        for condition in TAB_FILTERS:
+            query = "SELECT count(*) FROM {} WHERE shelf = 1 AND " + condition
+            wanted = theirs.execute(query.format("tabs")).fetchall()
+            expect_outcome(ours, query.format('"public.tabs"'), wanted)
+    ordered = 'SELECT code FROM "public.tabs" WHERE shelf = {} ORDER BY code {}'
+    expect_outcome(ours, ordered.format(1, ""), "0A000")
+    expect_outcome(ours, ordered.format(2, "DESC LIMIT 1"), "0A000")
+    expect_outcome(ours, ordered.format(3, "DESC"), [("b  ",), ("a  ",)])
     for condition in REFUSED_FILTERS:
         expect_outcome(ours, f'SELECT n FROM "public.tickets" WHERE {condition}', "0A000")

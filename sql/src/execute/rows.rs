@@ -151,7 +151,14 @@ impl<'a> Executor<'a> {
                     &select.order,
                     relation.definition.key.split_at(selection.fixed_count),
                 )?;
-                relation.scan(tx, selection, is_reverse, wanted_count, visit).await?;
+                match select.order.is_empty() {
+                    true => relation.scan(tx, selection, false, wanted_count, visit).await?,
+                    false => {
+                        let scan =
+                            relation.scan_sorted(tx, selection, is_reverse, wanted_count, visit);
+                        Box::pin(scan).await?;
+                    }
+                }
             }
             None => drop(visit(Vec::new())?),
         }

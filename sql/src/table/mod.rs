@@ -3,6 +3,7 @@
 mod catalog;
 mod definition;
 mod json;
+mod padding;
 mod ranges;
 mod relation;
 mod workspace;

@@ -9,7 +9,7 @@ use millrace_client::{Bytes, Code, Range, Table, Transaction};
 
 use super::catalog::Entry;
 use super::json::{decode_row, encode_key, encode_row};
-use super::{Definition, Key, Selection};
+use super::{Definition, Key, Selection, padding};
 use crate::error::{Result, check_limit};
 use crate::limits::TRANSACTION_BYTES_MAX;
 use crate::memory::Reservation;
@@ -87,7 +87,7 @@ impl Relation {
                 return Ok(rows);
             }
         }
-        let encoded = Vec::from_iter(unknown.iter().map(|key| encode_key(&self.definition, key)));
+        let encoded = Vec::from_iter(unknown.iter().map(|key| self.encode(key)));
         for (json, key) in tx.get_many(table, encoded).await?.into_iter().zip(unknown) {
             if let Some(json) = json {
                 rows.insert(key.clone(), decode_row(&self.definition, &json)?);
@@ -152,7 +152,7 @@ impl Relation {
                     return Ok(());
                 }
                 let Some(end) = end else { break };
-                rest = rest.after(encode_key(&self.definition, &end));
+                rest = rest.after(self.encode(&end));
                 page_rows = PAGE_ROWS_MAX.min(4 * page_rows);
                 // Rows in memory would never let a cancellation in.
                 tokio::task::yield_now().await;
@@ -161,9 +161,38 @@ impl Relation {
         Ok(())
     }
 
+    /// Like [`Self::scan`], but fails where the stored order differs from SQL's.
+    pub(crate) async fn scan_sorted(
+        &self,
+        tx: &Transaction,
+        selection: Selection,
+        is_reverse: bool,
+        wanted_count: usize,
+        mut visit: impl FnMut(Row) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let (table, fixed_count) = (&self.definition, selection.fixed_count);
+        if table.schema.source.is_none() {
+            return self.scan(tx, selection, is_reverse, wanted_count, visit).await;
+        }
+        let mut last = Key::new();
+        let scan = self.scan(tx, selection, is_reverse, wanted_count, |row| {
+            last = table.key_of(&row);
+            padding::check_order(table, &last, fixed_count)?;
+            visit(row)
+        });
+        scan.await?;
+        for [first, end] in padding::displaced(table, &last, fixed_count) {
+            let range = Range::between(self.encode(&first), self.encode(&end));
+            if is_reverse && !self.stored_page(tx, &range, 1).await?.0.is_empty() {
+                return Err(padding::unordered());
+            }
+        }
+        Ok(())
+    }
+
     /// Without a row, it deletes the key.
     pub(crate) fn write(&mut self, key: Key, row: Option<&[Value]>) -> Result<()> {
-        let key_bytes = encode_key(&self.definition, &key).len();
+        let key_bytes = self.encode(&key).len();
         let json = row.map(|row| encode_row(&self.definition, row).into());
         let added = write_bytes(key_bytes, &json);
         let old = self.writes.insert_cow(key.into(), json);
@@ -229,8 +258,8 @@ impl Relation {
         };
         for (key, json) in &self.writes {
             match json {
-                Some(json) => tx.put(table, encode_key(&self.definition, key), json)?,
-                None => tx.delete(table, encode_key(&self.definition, key))?,
+                Some(json) => tx.put(table, self.encode(key), json)?,
+                None => tx.delete(table, self.encode(key))?,
             }
         }
         Ok(())
@@ -255,8 +284,15 @@ impl Relation {
     }
 
     fn range(&self, first: &[Value], last: &[Value]) -> Range {
-        let [first, last] = [first, last].map(|key| encode_key(&self.definition, key));
+        let [first, last] = match self.definition.schema.source {
+            Some(_) => padding::widen(&self.definition, first, last).map(|of| self.encode(&of)),
+            None => [first, last].map(|key| self.encode(key)),
+        };
         Range::starting_at(first).through_prefix(last)
+    }
+
+    fn encode(&self, key: &[Value]) -> Vec<u8> {
+        encode_key(&self.definition, key)
     }
 
     fn writes_between(&self, first: &[Value], last: &[Value]) -> Vec<(&[Value], &Option<Bytes>)> {
