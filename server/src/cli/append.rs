@@ -87,6 +87,8 @@ pub(crate) fn run(args: &AppendArgs, output: Output) -> Result<Exit> {
 
 async fn append_at(client: Client, args: &AppendArgs, expected: u64, output: Output) -> Result<()> {
     let (db, stream) = &super::stream::open_stream(&client, &args.stream).await?;
+    // Readers may also open a source's state.
+    db.find(stream.name()).await?;
     let append = |tx: millrace_client::Transaction| async move {
         let next = tx.next_offset(stream).await?.0;
         for value in args.values.iter().filter(|_| next == expected) {
