@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use chrono::{DateTime, NaiveDateTime};
+use millrace_client::gateway::row_id;
 use millrace_client::{Attempts, RunOptions};
 use ring::digest::{self, SHA256};
 
@@ -60,7 +61,7 @@ enum TableUse {
 
 struct Step {
     request: Request,
-    /// Of its new rows: the time and 72 random bits.
+    /// Of its new rows.
     first_id: u128,
 }
 
@@ -96,10 +97,7 @@ impl Transaction {
         if !matches!(*request.statement, Statement::Commit | Statement::RollbackTo(_)) {
             self.history_memory.grow_to(history_bytes)?;
         }
-        let step = Step {
-            request,
-            first_id: (now_us() as u128) << 72 | u128::from_le_bytes(random()) >> 56,
-        };
+        let step = Step { request, first_id: row_id::first(now_us() as u64, random()) };
         let started = Instant::now();
         let mut interrupt = pin!(interrupt);
         loop {

@@ -325,6 +325,10 @@ mod tests {
             (with(append(), &[("action", "D")]), keyless(Keyless::Delete)),
             (super::keyless(Keyless::Delete, "{}".into()), keyless(Keyless::Delete)),
             (
+                super::keyless(Keyless::Update(Some(b"o")), "{}".into()),
+                keyless(Keyless::Update(Some(b"o"))),
+            ),
+            (
                 with(append(), &[("action", "U"), ("old", "o")]),
                 keyless(Keyless::Update(Some(b"o"))),
             ),

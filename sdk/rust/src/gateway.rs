@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 pub use common::internal::{
     ColumnList, ColumnTokens, Declaration, Literal, Spelling, TypeName, Value,
 };
-pub use common::schema::Collation;
+pub use common::schema::{Collation, row_id};
 
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
 pub use crate::retry::{Combiner, DirectAttempt, RemoteAttempt};

@@ -1,6 +1,7 @@
 //! A table's columns and key, and their schema in the cluster.
 
 use millrace_client::Schema;
+use millrace_client::gateway::row_id::{self, NAME as ROW_ID};
 use sqlparser::ast;
 
 use super::Key;
@@ -8,9 +9,6 @@ use crate::error::{Error, Result, fail, unsupported};
 use crate::limits::{COLUMNS_MAX, PADDED_CHARS_MAX};
 use crate::syntax::parse_declaration;
 use crate::value::{Kind, Type, Value};
-
-/// The first column and the key of a table that has no primary key. `*` leaves it out.
-const ROW_ID: &str = "_rowid";
 
 #[derive(Clone)]
 pub(crate) struct Definition {
@@ -85,8 +83,7 @@ impl Definition {
         check_distinct(&Vec::from_iter(columns.iter().map(|of| &of.name)))?;
         check_distinct(&key)?;
         if key.is_empty() {
-            columns
-                .insert(0, millrace_client::Column::new(ROW_ID, millrace_client::DataType::Uuid));
+            columns.insert(0, row_id::column());
             key.push(ROW_ID.into());
         }
         let table = Self::new(name, Schema::new(columns, key))?;
@@ -106,7 +103,7 @@ impl Definition {
     }
 
     pub(crate) fn has_row_id(&self) -> bool {
-        self.key == [0] && self.columns[0].name == ROW_ID && self.columns[0].of.kind == Kind::Uuid
+        row_id::is_key_of(&self.schema)
     }
 
     pub(crate) fn check_writable(&self) -> Result<()> {

@@ -9,6 +9,8 @@ mod definition;
 pub mod key;
 mod number;
 mod row;
+#[doc(hidden)]
+pub mod row_id;
 mod temporal;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use common::catalog::{Entry, Fork, Kind};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
-use crate::{StreamId, Version, lock};
+use crate::{Database, StreamId, Version, lock};
 
 /// Earlier ones are pulled again when they are needed.
 const CHANGES_MAX: usize = 4096;
@@ -50,6 +50,18 @@ struct Span {
     after: Version,
     through: Version,
     changes: VecDeque<CatalogChange>,
+}
+
+impl Database {
+    /// Those in the versions `after < version <= through`.
+    pub(crate) async fn catalog_changes(
+        &self,
+        after: Version,
+        through: Version,
+    ) -> crate::Result<Vec<CatalogChange>> {
+        self.retrying(|| self.0.catalog.changes.between(&self.0.session, after, through, |_| true))
+            .await
+    }
 }
 
 impl ChangeLog {

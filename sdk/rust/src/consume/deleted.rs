@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::internal::{DeletedEnd, ends_of_deleted};
 use common::LIFE_VERSIONS_MAX;
-use common::catalog::{Catalog, Entry, Kind, LastCursor};
+use common::catalog::{Catalog, Kind, LastCursor};
 use common::internal::Selector;
 
 use super::Start;
 use super::cursors::Cursors;
 use super::follower::Starts;
-use super::prefix::{Progress, catalog_entries, last_cursors, lowest_applied};
+use super::prefix::{Progress, last_cursors, lowest_applied};
+use crate::catalog::Effect;
 use crate::stream::Deleted;
 use crate::{Code, Database, Error, Result, StreamId, Version};
 
@@ -41,9 +42,10 @@ pub(super) async fn check_deleted(
     let mut applied: Starts = match (start, progress.applied, progress.began) {
         (Start::After(version), ..) => all_after(lowest_applied([version])).collect(),
         (_, None, Some(began)) => {
-            let since = catalog_entries(db, began, latest).await?.into_iter();
-            let since = since.filter(Entry::is_deletion).map(|entry| entry.stream);
-            since.filter(|id| deleted.contains_key(id)).map(|id| (id, Version::ZERO)).collect()
+            let since = db.catalog_changes(began, latest).await?.into_iter();
+            let since =
+                since.filter(|of| of.effect == Effect::Deleted && deleted.contains_key(&of.stream));
+            since.map(|of| (of.stream, Version::ZERO)).collect()
         }
         (_, position, _) => all_after(position).collect(),
     };

@@ -182,30 +182,6 @@ pub(super) fn created_under<'a>(entry: &'a Entry, prefix: &str) -> Option<&'a st
     name.filter(|name| is_under_prefix(name, entry.kind, prefix))
 }
 
-/// The catalog's records in the versions `after < version <= through`.
-pub(super) async fn catalog_entries(
-    db: &Database,
-    after: Version,
-    through: Version,
-) -> Result<Vec<Entry>> {
-    let read = || async {
-        let mut reader =
-            db.0.session.reader(PullFrom::after(vec![StreamId::CATALOG], after)).await?;
-        let (mut entries, mut position) = (Vec::new(), after);
-        while position < through {
-            let pulled = reader.next(through).await?;
-            for batch in pulled.batches.iter().filter(|batch| batch.version <= through) {
-                for delivered in batch.records()? {
-                    entries.push(Entry::from_record(&delivered.record)?);
-                }
-            }
-            position = pulled.through;
-        }
-        Ok(entries)
-    };
-    db.retrying(read).await
-}
-
 /// Zero is no position: the cursor of a stream that was created since the last checkpoint may be there.
 pub(super) fn lowest_applied(positions: impl IntoIterator<Item = Version>) -> Option<Version> {
     positions.into_iter().filter(|position| *position > Version::ZERO).min()

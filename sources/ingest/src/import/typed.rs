@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, bail};
-use common::schema::{Column, DataType, Schema};
+use common::schema::{Column, DataType, Schema, row_id};
 use common::table::PREFIX_BYTES;
 use common::{Code, Knobs, Refusal};
 use ring::rand::SystemRandom;
@@ -19,12 +19,8 @@ use super::errors::{ambiguous, quoted};
 use super::rows::{Cell, Row, check_size, listed, position_of};
 use super::time::{self, TimeFormat, TimeZone, Timestamp};
 
-/// The key that SQL gives a table without one.
-const ROW_ID: &str = "_rowid";
 const ROW_ID_START: &[u8] = br#"{"_rowid":""#;
 const UUID_CHARS: usize = 36;
-/// As in SQL's row ids, they follow the time. So a scan returns rows in the order of their inserts.
-const ROW_ID_RANDOM_BITS: u32 = 72;
 
 #[derive(Debug)]
 pub(super) struct TypedTarget {
@@ -56,12 +52,7 @@ struct Member<'a> {
 
 impl TypedTarget {
     pub(super) fn new(schema: Arc<Schema>, knobs: &Knobs) -> Result<Self> {
-        let has_row_id = schema.key == [ROW_ID]
-            && schema
-                .columns
-                .first()
-                .is_some_and(|of| of.name == ROW_ID && of.data_type == DataType::Uuid);
-        let first_row_id = has_row_id.then(first_row_id).transpose()?;
+        let first_row_id = row_id::is_key_of(&schema).then(first_row_id).transpose()?;
         let key_bytes_max = knobs.key_bytes_max.saturating_sub(PREFIX_BYTES as u64);
         Ok(Self { schema, key_bytes_max, first_row_id })
     }
@@ -229,8 +220,7 @@ fn is_json_number(text: &str) -> bool {
 fn first_row_id() -> Result<u128> {
     let random =
         ring::rand::generate(&SystemRandom::new()).map_err(|_| anyhow!("no randomness"))?;
-    let random = u128::from_le_bytes(random.expose()) >> (u128::BITS - ROW_ID_RANDOM_BITS);
-    Ok(SystemTime::UNIX_EPOCH.elapsed()?.as_micros() << ROW_ID_RANDOM_BITS | random)
+    Ok(row_id::first(SystemTime::UNIX_EPOCH.elapsed()?.as_micros() as u64, random.expose()))
 }
 
 fn write_row_id(id: u128, out: &mut Vec<u8>) -> std::io::Result<()> {

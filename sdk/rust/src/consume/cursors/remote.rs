@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{Error, PullFrom};
+use common::catalog::is_under_prefix;
 use common::catalog::{Kind, PREFIX_STREAMS};
 use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
 use futures_util::future::BoxFuture;
 
 use super::Cursors;
+use crate::catalog::Effect;
 use crate::consume::OnDeletion;
 use crate::consume::deleted::has_loss;
-use crate::consume::prefix::{catalog_entries, created_under, prefix_of, progress};
+use crate::consume::prefix::{prefix_of, progress};
 use crate::{Code, Result, StreamId, Version, lock};
 
 impl Cursors {
@@ -86,13 +88,15 @@ impl Cursors {
         let own = Self::new(&self.db, &self.name, [].into_iter())?;
         let own = own.of(id).with_deletions(OnDeletion::Continue);
         let Some(position) = own.stored().await?[&main].position else { return Ok(id) };
-        let entries = catalog_entries(&self.db, position.max(began), through).await?;
-        if entries.is_empty() {
+        let mut changes = self.db.catalog_changes(position.max(began), through).await?;
+        if changes.is_empty() {
             return Ok(id);
         }
         let prefix = prefix_of(&self.db, main).await?;
-        let created = entries.iter().filter(|entry| created_under(entry, &prefix).is_some());
-        let mut created = Vec::from_iter(created.map(|entry| entry.stream));
+        changes.retain(|of| {
+            matches!(&of.effect, Effect::Created(name) if is_under_prefix(name, Kind::Plain, &prefix))
+        });
+        let mut created = Vec::from_iter(changes.iter().map(|of| of.stream));
         let stored = own.stored_of(&created).await?;
         created.retain(|stream| stored[stream].position.is_none());
         own.add(&created, position, position.max(began)).await?;
