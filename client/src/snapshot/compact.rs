@@ -9,6 +9,7 @@ use common::record::Record;
 use common::retention::{Policy, managed};
 use common::{Code, Knobs, Offset, StreamId, Version, WallTime};
 
+use super::history::History;
 use super::index::Input;
 use super::keys::{KeyedAppends, Status};
 use super::merge::{Merged, Merger};
@@ -37,7 +38,8 @@ pub struct Compaction {
     /// Deletes that entered a snapshot through this version are dropped. Take it from measured ages, because
     /// clocks and versions can both jump. Default: none.
     pub tombstones_through: Version,
-    /// The stream and its older snapshots are trimmed no further than this. Default: no limit.
+    /// The stream and its older snapshots are trimmed no further than this. A table is trimmed only to the
+    /// end of a snapshot. Default: no limit.
     pub trim_through: Version,
     /// Records through this version are dropped even if they are their key's last. Default: none.
     pub expired_through: Version,
@@ -130,7 +132,13 @@ pub async fn compact(
         let writer = Writer::new(handle, settings, head, new);
         snapshot = writer.write(&snapshot, source.first_offset).await?;
     }
-    snapshot.trim_replaced(handle, settings.trim_through).await?;
+    match settings.trim_through {
+        Version::ZERO => {}
+        limit if is_table(handle, stream).await? => {
+            History::default().trim(handle, &snapshot, limit).await?;
+        }
+        limit => snapshot.trim_replaced(handle, limit).await?,
+    }
     Ok(Some(snapshot).filter(|snapshot| !snapshot.chunks.is_empty()))
 }
 

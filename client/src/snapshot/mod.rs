@@ -12,6 +12,7 @@
 mod chunks;
 mod compact;
 mod format;
+mod history;
 mod index;
 pub(crate) mod keys;
 mod manifest;
@@ -182,7 +183,8 @@ impl Snapshot {
         Ok(dropped.map_or(self.start_offset, |(_, end)| *end))
     }
 
-    /// Trims the records and the older snapshots that this one replaces, at most through `limit`.
+    /// Trims the records and the older snapshots that this one replaces, at most through `limit`. A table
+    /// needs its [`History`](history::History) instead.
     async fn trim_replaced(&self, handle: &SessionHandle, limit: Version) -> Result<(), Error> {
         let Some((first_chunk, _)) = self.chunks.first() else { return Ok(()) };
         handle.trim_up_to(self.store, first_chunk.minus_saturating(1).min(limit)).await?;

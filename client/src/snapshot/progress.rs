@@ -7,6 +7,7 @@ use common::catalog::snapshot_name;
 use common::message::StreamState;
 use common::{Code, Offset, StreamId, Version};
 
+use super::history::History;
 use super::space::{FreeSpace, LogSpace, input_bytes, output_bytes_max};
 use super::{Compaction, Snapshot, bytes_from, compact};
 use crate::Error;
@@ -42,6 +43,7 @@ pub(super) struct Pass<'a> {
 pub(super) struct Progress {
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
+    history: History,
     /// The table's last version when it was first seen to have records after that snapshot.
     dirty_since: Version,
     /// A snapshot below this version is too old.
@@ -98,11 +100,7 @@ impl Progress {
             self.is_due(pass, state)
         };
         let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, last);
-        if (!is_wanted || bytes_max.is_some())
-            && last.through.min(trim_through) > state.trimmed_through
-        {
-            last.trim_replaced(pass.handle, trim_through).await?;
-        }
+        self.trim(pass).await?;
         if is_wanted {
             let drops_tombstones = self.drops_tombstones(pass);
             let attempt =
@@ -170,7 +168,8 @@ impl Progress {
         self.refused = None;
         let limit = self.running.get_or_insert(attempt).bytes_max.unwrap_or(u64::MAX);
         self.reservation = (output_bytes_max(state, &self.snapshot).min(limit), REPORT_LAG_PASSES);
-        let mut settings = pass.settings.clone();
+        // It would have to find the older snapshots anew.
+        let mut settings = Compaction { trim_through: Version::ZERO, ..pass.settings.clone() };
         settings.bytes_max = attempt.bytes_max;
         settings.rewrites = attempt.space.is_log_full;
         if self.has_lagging_reader() {
@@ -180,9 +179,14 @@ impl Progress {
             self.note_snapshot(
                 compact(pass.handle, state.stream, &settings).await?.unwrap_or_default(),
             );
+            self.trim(pass).await?;
             self.failures = 0;
         }
         Ok(())
+    }
+
+    async fn trim(&mut self, pass: &Pass<'_>) -> Result<(), Error> {
+        self.history.trim(pass.handle, &self.snapshot, pass.settings.trim_through).await
     }
 
     fn note_snapshot(&mut self, snapshot: Snapshot) {

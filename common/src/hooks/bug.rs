@@ -202,6 +202,7 @@ bugs! {
     AbandonedDroppedEarly "T06" "An abandoned consumer loses its cursors when it is reported." ["I38"],
     LossUnrecorded "T07" "A purge drops cursors without recording what they had not read." ["I38"],
     PurgeStopsAtFloor "T08" "A purge leaves the records after the stream's floor." ["I39"],
+    RowsUnretained "A07" "Compaction frees the snapshot that has the rows at a cursor." ["I45"],
 }
 
 /// The active injected bug, if any, by its index among the bugs of all types.

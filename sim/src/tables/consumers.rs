@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{Either, select};
 use millrace_client::{
-    Bytes, Feed, Op, Result, Service, Start, SubscribeOptions, Subscription, Version,
+    Bytes, Code, Feed, Op, Result, Service, Start, SubscribeOptions, Subscription, Version,
 };
 
 use super::{Application, Connection, number};
@@ -72,8 +72,17 @@ impl Application {
             self.pause(100).await;
         } else if self.below(2) == 0 {
             options = options.start(Start::After(copied.get()));
+        } else if self.below(2) == 0 {
+            drop((copied.take(), copy_checkpoint.take(), rows.take()));
+            self.pause(100).await;
+            options = options.with_rows();
+            self.count("tables.rows_at_cursor");
         }
-        let mut subscription = open.db.subscribe_with(&name, &[], options).await?;
+        let subscribed = open.db.subscribe_with(&name, &[], options).await;
+        if let Err(error) = &subscribed {
+            assert!(error.code() != Code::Trimmed, "I45: a cursor has lost its rows: {error}");
+        }
+        let mut subscription = subscribed?;
         for _ in 0..self.below(30) {
             let batch = self.or_cancel(subscription.next_batch()).await.transpose()?;
             let Some(batch) = batch else { continue };
