@@ -23,6 +23,7 @@
 //! | read and write keyed rows | [`Database::table`], [`Database::run`], [`Transaction`] |
 //! | give rows columns and types | [`Database::typed_table`], [`Database::schema`] |
 //! | write and read events | [`Database::stream`], [`Database::append`], [`Database::pull`] |
+//! | keep a copy of tables | [`Database::read_tables`] |
 //! | resume where a consumer stopped | [`Database::subscribe`], [`Database::wait_applied`] |
 //! | keep state in a database of your own | [`Database::service`], [`Service`], [`Feed`] |
 #![forbid(unsafe_code)]
@@ -56,6 +57,8 @@ pub use consume::{
     Batch, Checkpointer, Feed, Page, Pull, PullOptions, ReadOptions, Service, Start,
     SubscribeOptions, Subscription, Update,
 };
+#[cfg(feature = "connect")]
+pub use consume::{RowChange, TableEvent, TableReader, TableReaderOptions};
 #[doc(hidden)]
 pub use database::Clock;
 pub use database::{Database, Limits};
@@ -70,6 +73,7 @@ pub use transaction::Transaction;
 #[doc = include_str!("../../../docs/src/guide/transactions.md")]
 #[doc = include_str!("../../../docs/src/guide/consuming.md")]
 #[doc = include_str!("../../../docs/src/feeds.md")]
+#[doc = include_str!("../../../docs/src/reader.md")]
 struct BookExamples;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

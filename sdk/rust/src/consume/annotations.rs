@@ -62,6 +62,11 @@ impl Annotations {
         Ok(Self { changes, ..all })
     }
 
+    /// Those that no batch has reported.
+    pub(super) fn schemas(&self) -> Vec<(StreamId, Arc<Schema>)> {
+        Vec::from_iter(self.schemas.clone())
+    }
+
     pub(super) fn is_unfinished(&self) -> bool {
         !self.writers.is_empty()
     }

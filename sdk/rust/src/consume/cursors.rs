@@ -15,6 +15,7 @@ use client::Error;
 use common::Refusal;
 use common::catalog::check_name;
 use common::internal::SubscriptionId;
+use common::retention::Expiry;
 use futures_util::future::BoxFuture;
 
 pub(super) use self::change::{AFTER_DELETION, Stored};
@@ -38,7 +39,8 @@ pub(super) struct Cursors {
     pub(super) accepted_through: Option<Version>,
     /// Set if no cursor may be created.
     pub(super) refusal_of_new: Option<Refusal>,
-    pub(super) lease_ms_of_new: u64,
+    /// In milliseconds; 0 for none.
+    pub(super) lease_of_new: (u64, Expiry),
     /// Empty for a reader without cursors, whose starts are only checked.
     name: String,
     streams: Arc<Mutex<BTreeSet<StreamId>>>,
@@ -69,7 +71,7 @@ impl Cursors {
             on_reset: OnReset::Fail,
             accepted_through: None,
             refusal_of_new: None,
-            lease_ms_of_new: 0,
+            lease_of_new: (0, Expiry::Hold),
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
             subscription: None,
@@ -286,6 +288,7 @@ impl Cursors {
                 Some(id) if is_sparse && stream != id.main => Write::UnlessInherited,
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 _ if self.writes.is_some() => Write::Always,
+                _ if self.lease_of_new.1 == Expiry::Drop => Write::Always,
                 _ => Write::IfChanged,
             };
             Ok(Target { through, snapshot, is_after_trim, write })

@@ -12,6 +12,7 @@ use super::annotations::Annotations;
 use super::changes::Changes;
 use super::cursors::Cursors;
 use super::follower::Follower;
+use super::hold::Hold;
 use super::positions::Positions;
 use super::prefix::created_under;
 use super::snapshots::Snapshots;
@@ -29,6 +30,7 @@ pub(super) struct Delivery {
     resets: BTreeSet<(Version, String)>,
     /// Those among its streams.
     tables: BTreeSet<StreamId>,
+    hold: Option<Hold>,
     /// The rest of one pull.
     pulled: VecDeque<Batch>,
     /// The version and commit time of the last batch.
@@ -47,14 +49,21 @@ pub(super) struct Delivery {
 
 impl Delivery {
     /// Delivers the versions after `after`. With a prefix or annotations, `positions` includes the catalog.
+    /// Without cursors, it [holds](Hold) its tables through `end_of_scan`.
     pub(super) fn new(
         cursors: Cursors,
         streams: &[&crate::Stream],
         positions: Positions,
         annotations: Option<Annotations>,
-        after: Version,
+        (after, end_of_scan): (Version, Version),
     ) -> Self {
-        let follower = Follower::new(&cursors.db, streams, positions.starts.clone());
+        let follower = Follower::new(&cursors.db, streams, &positions);
+        let tables = BTreeSet::from_iter(streams.iter().filter(|of| of.is_table()).map(|of| of.id));
+        let starts = tables.iter().map(|id| (*id, positions.starts[id]));
+        let hold = cursors
+            .name()
+            .is_empty()
+            .then(|| Hold::new(&cursors.db, starts.collect(), end_of_scan));
         Self {
             follower: follower.with_deletions(cursors.on_deletion),
             cursors,
@@ -62,7 +71,8 @@ impl Delivery {
             snapshots: Snapshots::default(),
             annotations,
             resets: BTreeSet::new(),
-            tables: streams.iter().filter(|of| of.is_table()).map(|of| of.id).collect(),
+            tables,
+            hold,
             pulled: VecDeque::new(),
             last: (after, WallTime(0)),
             owes_whole_batch: false,
@@ -123,6 +133,9 @@ impl Delivery {
     async fn next(&mut self) -> Result<Batch> {
         let batch = self.find_next().await?;
         self.last = (batch.version, batch.commit_time);
+        if let Some(hold) = self.hold.as_mut().filter(|of| of.is_due(batch.version)) {
+            Box::pin(hold.update(batch.version)).await;
+        }
         Ok(batch)
     }
 

@@ -26,7 +26,7 @@ pub(super) type Starts = BTreeMap<StreamId, Version>;
 pub(super) struct Follower {
     db: Database,
     starts: Starts,
-    /// The latest start of a user's stream. Versions through it may be partial.
+    /// See [`Positions::whole_after`].
     pub(super) whole_after: Version,
     filter: Filter,
     /// Earlier records of its first version are left out.
@@ -53,11 +53,11 @@ struct Round {
 }
 
 impl Follower {
-    pub(super) fn new(db: &Database, streams: &[&Stream], starts: Starts) -> Self {
-        let users = starts.range(StreamId::FIRST_USER..).map(|(_, start)| *start);
+    pub(super) fn new(db: &Database, streams: &[&Stream], positions: &Positions) -> Self {
+        let starts = positions.starts.clone();
         Self {
             db: db.clone(),
-            whole_after: users.max().unwrap_or_default(),
+            whole_after: positions.whole_after().unwrap_or_default(),
             through: starts.values().copied().min().unwrap_or_default(),
             starts,
             filter: Filter::new(),

@@ -8,16 +8,20 @@ mod deleted;
 mod delivery;
 mod feed;
 mod follower;
+mod hold;
 mod oldest;
 mod page;
 mod positions;
 mod prefix;
 mod pull;
 mod reset;
+mod rewind;
 mod service;
 mod snapshots;
 mod subscribe;
 mod subscription;
+#[cfg(feature = "connect")]
+mod tables;
 pub(crate) mod topics;
 
 use std::sync::Arc;
@@ -29,6 +33,8 @@ pub use pull::{Pull, PullOptions};
 pub use service::Service;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
+#[cfg(feature = "connect")]
+pub use tables::{RowChange, TableEvent, TableReader, TableReaderOptions};
 
 use crate::{Delivered, Schema, StreamId, Version, WallTime};
 

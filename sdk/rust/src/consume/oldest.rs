@@ -8,10 +8,10 @@ use common::internal::{LedgerScope, Selector};
 use futures_util::future::try_join_all;
 
 use super::positions::SnapshotCursor;
-use crate::{Database, Result, StreamId, Version};
+use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
 
 /// Snapshots that are looked up at once.
-const LOOKUPS_MAX: usize = 32;
+pub(super) const LOOKUPS_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Oldest {
@@ -54,6 +54,27 @@ pub(super) async fn find(
         found.extend(some.iter().map(|(id, _)| *id).zip(oldest));
     }
     Ok(found)
+}
+
+/// Where a reader of a table's rows at `version` begins (I45).
+pub(super) async fn of_rows(
+    db: &Database,
+    table: &Stream,
+    version: Version,
+) -> Result<(Version, Option<SnapshotCursor>)> {
+    let session = &db.0.session;
+    let floor = db.retrying(|| session.retention(table.id)).await?.floor;
+    let found = db.retrying(|| Snapshot::at(session, table.id, version)).await?;
+    if found.is_none() && floor == Version::ZERO {
+        return Ok((Version::ZERO, None));
+    }
+    let found = found.filter(|of| of.through >= floor);
+    let start = found.and_then(|of| Some((of.through, Some(SnapshotCursor::new(of.position()?)))));
+    start.ok_or_else(|| {
+        let detail =
+            format!("compaction has replaced the rows that {:?} had at {version}", table.name);
+        Error::new(Code::Trimmed, detail)
+    })
 }
 
 /// The streams that have lost records before the oldest ones that were found.

@@ -39,6 +39,8 @@ pub(super) struct Positions {
     pub(super) snapshots: BTreeMap<StreamId, SnapshotCursor>,
     /// The streams whose cursors began after trimmed records, and have not advanced since.
     pub(super) trimmed_streams: Vec<StreamId>,
+    /// Some starts are earlier than this only to give their tables' rows at it.
+    pub(super) rows_at: Version,
 }
 
 impl Positions {
@@ -47,6 +49,12 @@ impl Positions {
         self.snapshots.retain(|stream, _| self.starts[stream] > version);
         self.snapshots.values_mut().for_each(|of| of.checkpoint = version.max(of.checkpoint));
         self.starts.values_mut().for_each(|start| *start = version.max(*start));
+    }
+
+    /// Versions through this one may be partial.
+    pub(super) fn whole_after(&self) -> Option<Version> {
+        let starts = self.starts.range(StreamId::FIRST_USER..).map(|(_, start)| *start);
+        starts.max().map(|latest| latest.max(self.rows_at))
     }
 
     /// For each stream, the last version that is not delivered, from its snapshot or otherwise.

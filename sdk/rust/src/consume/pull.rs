@@ -86,11 +86,12 @@ impl Database {
             annotations = Some(Annotations::open(self, ids, after, latest).await?);
             positions.starts.insert(StreamId::CATALOG, latest);
         }
-        let batches = Delivery::new(cursors, streams, positions, annotations, after).into_pull(
-            options.filter,
-            options.offset.unwrap_or_default(),
-            (!options.follows).then_some(end),
-        );
+        let batches = Delivery::new(cursors, streams, positions, annotations, (after, end))
+            .into_pull(
+                options.filter,
+                options.offset.unwrap_or_default(),
+                (!options.follows).then_some(end),
+            );
         Ok(Pull::of(batches, trimmed_streams))
     }
 

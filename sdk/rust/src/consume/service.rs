@@ -13,6 +13,7 @@ use super::Start;
 use super::cursors::Cursors;
 use super::feed::{Feed, Waiter};
 use super::follower::{Follower, resolve};
+use super::positions::Positions;
 use crate::{
     Attempts, Code, Committed, Database, Error, Result, RunOptions, Stream, Transaction, Version,
 };
@@ -65,7 +66,11 @@ impl Database {
         cursors.check_not_replaced(mark, &BTreeSet::new()).await?;
         cursors.open(mark).await?;
         let (waiters, arrivals) = mpsc::unbounded();
-        let feed = Feed::new(Follower::new(self, streams, starts), cursors, arrivals);
+        let feed = Feed::new(
+            Follower::new(self, streams, &Positions { starts, ..Positions::default() }),
+            cursors,
+            arrivals,
+        );
         Ok((Service { db: self.clone(), waiters }, feed))
     }
 }

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use common::Refusal;
 use common::catalog::check_name;
@@ -17,8 +18,9 @@ use super::oldest::{self, Oldest};
 use super::positions::{Positions, SnapshotCursor};
 use super::prefix::{self, Progress};
 use super::reset::{OnReset, Reset, Resumer};
+use super::rewind::rewind_tables;
 use super::{OnDeletion, Pull, Start, Subscription};
-use crate::{Code, Database, Error, Result, Stream, StreamId, Version};
+use crate::{Code, Database, Error, Result, Schema, Stream, StreamId, Version};
 
 /// Each watermark costs a read version and a pull.
 const WATERMARK_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -34,6 +36,7 @@ pub struct SubscribeOptions {
     on_deletion: OnDeletion,
     on_reset: OnReset,
     annotates: bool,
+    with_rows: bool,
     trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
     lease_ms_of_new: u64,
@@ -59,6 +62,8 @@ pub(super) struct Opened {
     pub(super) after: Version,
     pub(super) whole_after: Version,
     pub(super) begins_unfinished: bool,
+    /// With annotations, those at `after`.
+    pub(super) schemas: Vec<(StreamId, Arc<Schema>)>,
     pub(super) reset: Reset,
     /// See [`Positions::numbers`].
     numbers: Vec<u64>,
@@ -193,7 +198,7 @@ impl Database {
         let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
         cursors.refusal_of_new = options.refusal_of_new.clone();
-        cursors.lease_ms_of_new = options.lease_ms_of_new;
+        cursors.lease_of_new.0 = options.lease_ms_of_new;
         let mut positions =
             open_cursors(&cursors, (start, &reset), opener, latest, &matching, &progress).await?;
         cursors.refusal_of_new = None;
@@ -205,6 +210,9 @@ impl Database {
             all.retain(|stream| is_read(stream));
         }
         positions.skip_through(given);
+        if options.with_rows && opener != Opener::Itself {
+            Box::pin(rewind_tables(&cursors, &all, &mut positions)).await?;
+        }
         let checkpoints = positions.checkpoints();
         reset.add_unread(options.on_reset, &all, |id| {
             checkpoints[&id] == Version::ZERO
@@ -214,7 +222,7 @@ impl Database {
         trimmed_streams.retain(|_| start == Start::Oldest);
         let numbers = positions.numbers();
 
-        let whole_after = positions.starts.values().copied().max().unwrap_or(given);
+        let whole_after = positions.whole_after().unwrap_or(given);
         let checkpoint = checkpoints.values().copied().min().unwrap_or(given);
         // Without the catalog among its streams, a pull notices a deletion only some versions later.
         let has_tables = all.iter().any(|stream| stream.is_table());
@@ -229,15 +237,28 @@ impl Database {
             annotations = Some(Box::pin(Annotations::open(self, described, after, joined)).await?);
         }
         let begins_unfinished = annotations.as_ref().is_some_and(Annotations::is_unfinished);
+        let schemas = annotations.as_ref().map(Annotations::schemas).unwrap_or_default();
         let prefix = prefix.clone().map(|prefix| (prefix, listed));
-        let batches = Delivery::new(cursors.clone(), &all, positions, annotations, after)
-            .into_subscription(checkpoint, reset.deletions.clone(), prefix, options.watermarks);
+        let end_of_scan = listed_at.unwrap_or(latest).max(whole_after);
+        let batches =
+            Delivery::new(cursors.clone(), &all, positions, annotations, (after, end_of_scan))
+                .into_subscription(checkpoint, reset.deletions.clone(), prefix, options.watermarks);
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let streams = streams.into_values().collect();
         let pull = Pull::of(batches, trimmed_streams);
         let whole_after = whole_after.max(reset.whole_from());
-        Ok(Opened { cursors, streams, pull, after, whole_after, begins_unfinished, reset, numbers })
+        Ok(Opened {
+            cursors,
+            streams,
+            pull,
+            after,
+            whole_after,
+            begins_unfinished,
+            schemas,
+            reset,
+            numbers,
+        })
     }
 }
 
@@ -286,6 +307,13 @@ impl SubscribeOptions {
     /// such a batch also follows the [partial](crate::Batch::may_be_partial) ones.
     pub fn annotate(self) -> Self {
         Self { annotates: true, ..self }
+    }
+
+    /// Begins with the rows that each table has at the start, for a consumer that has lost them. They come
+    /// in [partial](crate::Batch::may_be_partial) batches, and the tables' cursors move back until a
+    /// checkpoint. A cursor retains those rows; without one, it may fail with [`Code::Trimmed`].
+    pub fn with_rows(self) -> Self {
+        Self { with_rows: true, ..self }
     }
 
     /// Whether the caller checks for deleted streams itself. That accepts no loss.

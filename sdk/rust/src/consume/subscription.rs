@@ -13,7 +13,7 @@ use super::prefix::covering_positions;
 use super::reset::is_reset_due;
 use super::subscribe::Opened;
 use super::{Batch, Pull};
-use crate::{Code, Database, Error, Result, Stream, StreamId, Version, lock};
+use crate::{Code, Database, Error, Result, Schema, Stream, StreamId, Version, lock};
 
 /// A `futures::Stream` of whole versions that resumes after its last checkpoint. It ends only after an error.
 ///
@@ -26,6 +26,9 @@ pub struct Subscription {
     streams: Vec<Stream>,
     whole_after: Version,
     begins_unfinished: bool,
+    /// With annotations, those before its first batch.
+    #[cfg_attr(not(feature = "connect"), expect(dead_code))]
+    pub(super) first_schemas: Vec<(StreamId, Arc<Schema>)>,
 }
 
 /// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
@@ -220,9 +223,11 @@ impl Subscription {
     }
 
     pub(super) fn new(opened: Opened) -> Self {
-        let Opened { cursors, streams, pull, after, whole_after, begins_unfinished, .. } = opened;
+        let Opened {
+            cursors, streams, pull, after, whole_after, begins_unfinished, schemas, ..
+        } = opened;
         let checkpointer = Checkpointer(Arc::new(Delivered { cursors, through: after }.into()));
-        Self { pull, checkpointer, streams, whole_after, begins_unfinished }
+        Self { pull, checkpointer, streams, whole_after, begins_unfinished, first_schemas: schemas }
     }
 
     /// Delivers the batches that `wrap` makes of its own.

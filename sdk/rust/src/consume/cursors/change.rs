@@ -11,7 +11,7 @@ use client::{Error, Transaction};
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
 };
-use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry};
+use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor};
 use futures_util::future::BoxFuture;
 
 use super::Cursors;
@@ -215,7 +215,7 @@ impl Cursors {
         for &stream in streams {
             let stored = all[&stream];
             let target @ Target { through, snapshot, is_after_trim, .. } = decide(stream, stored)?;
-            let may_inherit = snapshot.is_none() && !stored.has_lease && self.lease_ms_of_new == 0;
+            let may_inherit = snapshot.is_none() && !stored.has_lease && self.lease_of_new.0 == 0;
             let inherits = may_inherit && main.is_some_and(|(_, position)| position <= through);
             let accepted_through = match self.prefix_stream() {
                 Some(id) if id == stream => {
@@ -273,10 +273,9 @@ impl Cursors {
         (Target { through, snapshot, write, .. }, tags): (Target, CursorTags),
         main_position: Option<Version>,
     ) -> Result<Option<Change>, Error> {
-        let new = |lease_ms, expiry| Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
-        let cursor = stored
-            .cursor
-            .map_or(new(self.lease_ms_of_new, Expiry::Hold), |old| new(old.lease_ms, old.expiry));
+        let (lease_ms, expiry) =
+            stored.cursor.map_or(self.lease_of_new, |old| (old.lease_ms, old.expiry));
+        let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
         let old = match stored.cursor {
             old if write == Write::Drop => {
                 return Ok(old.map(|_| Change::drop_cursor(stream, &self.name)));

@@ -1,0 +1,68 @@
+//! Temporary cursors that retain the rows which a long scan has yet to read (I45).
+//!
+//! A scan that gets none, for lack of a grant or of space, fails with `trimmed` if compaction overtakes it.
+
+use core::time::Duration;
+
+use common::retention::Expiry;
+
+use super::cursors::Cursors;
+use super::follower::Starts;
+use crate::{Database, Result, Version, lock};
+
+/// Shorter scans commit nothing. Compaction leaves the records for a minute.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The cursors of a scan that is abandoned, or paused for so long, are dropped.
+const LEASE_MS: u64 = 300_000;
+
+pub(super) struct Hold {
+    db: Database,
+    /// Of the tables. Empty once the scan has ended.
+    starts: Starts,
+    end: Version,
+    renew_at: Duration,
+    cursors: Option<Cursors>,
+}
+
+impl Hold {
+    pub(super) fn new(db: &Database, starts: Starts, end: Version) -> Self {
+        Self { db: db.clone(), starts, end, renew_at: db.deadline(RENEWAL_INTERVAL), cursors: None }
+    }
+
+    pub(super) fn is_due(&self, position: Version) -> bool {
+        !self.starts.is_empty() && (position >= self.end || self.db.0.clock.now() >= self.renew_at)
+    }
+
+    /// Creates, renews or drops the cursors of a scan that has read through `position`.
+    pub(super) async fn update(&mut self, position: Version) {
+        let updated = match position < self.end {
+            true => self.renew(position).await,
+            false => self.release().await,
+        };
+        if let Err(error) = updated {
+            tracing::debug!("a scan cannot hold its tables: {error}");
+        }
+        self.renew_at = self.db.deadline(RENEWAL_INTERVAL);
+    }
+
+    async fn renew(&mut self, position: Version) -> Result<()> {
+        let cursors = match &mut self.cursors {
+            Some(cursors) => cursors,
+            None => {
+                let name = format!("scan-{:016x}", lock(&self.db.0.rng).next());
+                let mut cursors = Cursors::new(&self.db, &name, self.starts.keys().copied())?;
+                cursors.lease_of_new = (LEASE_MS, Expiry::Drop);
+                self.cursors.insert(cursors)
+            }
+        };
+        cursors.open_each(&[], |table, _| (position.max(self.starts[&table]), None)).await.map(drop)
+    }
+
+    async fn release(&mut self) -> Result<()> {
+        self.starts.clear();
+        match self.cursors.take() {
+            Some(cursors) => cursors.remove().await,
+            None => Ok(()),
+        }
+    }
+}

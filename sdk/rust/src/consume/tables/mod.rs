@@ -1,0 +1,193 @@
+//! Reads tables as their rows at one version, and then whole transactions.
+
+mod fold;
+mod options;
+mod store;
+mod table;
+
+use core::fmt;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+
+use self::fold::{Commits, Fold};
+pub use self::options::TableReaderOptions;
+use super::cursors::Cursors;
+use crate::catalog::Effect;
+use crate::{Bytes, Checkpointer, Code, Database, Error, Result, Schema, Stream, Version, lock};
+
+/// The events that keep a copy of some tables. See [`Database::read_tables`].
+pub struct TableReader {
+    /// The mutex only makes it `Sync`.
+    events: Mutex<BoxStream<'static, Result<TableEvent>>>,
+    /// `None` without a consumer.
+    checkpointer: Option<Checkpointer>,
+    commits: Arc<Mutex<Commits>>,
+}
+
+/// One step in a copy of tables. Only typed tables have schemas here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TableEvent {
+    /// Discard the table's rows. All that it has at the next commit follow, each once.
+    #[non_exhaustive]
+    Reset {
+        /// Its name.
+        table: Arc<str>,
+        /// Its columns and key.
+        schema: Option<Arc<Schema>>,
+    },
+    /// The table keeps its rows, and has other columns.
+    #[non_exhaustive]
+    Alter {
+        /// Its name.
+        table: Arc<str>,
+        /// Its columns and key.
+        schema: Arc<Schema>,
+    },
+    /// Some of a table's rows have changed.
+    #[non_exhaustive]
+    Changes {
+        /// Its name.
+        table: Arc<str>,
+        /// That of its last reset or alteration.
+        schema: Option<Arc<Schema>>,
+        /// They have distinct keys, so their order does not matter.
+        changes: Vec<RowChange>,
+    },
+    /// The events so far give every table's rows at this version.
+    Commit(Version),
+}
+
+/// What has become of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RowChange {
+    /// In a typed table, a JSON array.
+    pub key: Bytes,
+    /// The whole row; `None` if the key has none now.
+    pub row: Option<Bytes>,
+    /// With [`old_rows`](TableReaderOptions::old_rows): the row that the key had, if any.
+    pub old_row: Option<Bytes>,
+}
+
+impl Database {
+    /// Reads the rows of tables at one version, and then their changes in whole transactions. Its memory does
+    /// not grow with the tables or the transactions. It creates no table.
+    ///
+    /// ```no_run
+    /// # use millrace_client::*;
+    /// # async fn example(db: Database) -> Result<()> {
+    /// let options = TableReaderOptions::new().consumer("mirror");
+    /// let mut reader = db.read_tables(&["orders", "items"], options).await?;
+    /// while let Some(event) = reader.next_event().await? {
+    ///     match event {
+    ///         TableEvent::Commit(version) => reader.checkpoint(version).await?,
+    ///         other => println!("{other:?}"),
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn read_tables(
+        &self,
+        names: &[&str],
+        options: TableReaderOptions,
+    ) -> Result<TableReader> {
+        options.check()?;
+        let names =
+            Vec::from_iter(BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned())));
+        let tables = self.find_all(&names).await?;
+        if let Some(stream) = tables.iter().find(|of| !of.is_table()) {
+            return Err(Error::new(Code::WrongKind, format!("{:?} is not a table", stream.name)));
+        }
+        let (listed, subscribing) = (Vec::from_iter(&tables), options.for_subscription());
+        let latest = self.latest_version().await?;
+        let subscription = match &options.consumer {
+            Some(consumer) => {
+                if let Some(after) = options.after.filter(|of| *of > Version::ZERO) {
+                    self.check_none_added(consumer, &tables, (after, latest)).await?;
+                }
+                self.subscribe_with(consumer, &listed, subscribing).await?
+            }
+            None => self.subscribe_read_only(None, &listed, subscribing).await?.0,
+        };
+        let checkpointer = options.consumer.is_some().then(|| subscription.checkpointer());
+        let fold = Box::new(Fold::new(self, subscription, options, latest));
+        let commits = fold.commits();
+        let events = stream::try_unfold(fold, |mut fold| async move {
+            Ok(fold.next().await?.map(|event| (event, fold)))
+        });
+        Ok(TableReader { events: events.fuse().boxed().into(), checkpointer, commits })
+    }
+
+    /// A consumer that resumes after a version lacks the earlier rows of a table that it has never read.
+    async fn check_none_added(
+        &self,
+        consumer: &str,
+        tables: &[Stream],
+        (after, latest): (Version, Version),
+    ) -> Result<()> {
+        let stored = Cursors::new(self, consumer, tables.iter().map(Stream::id))?.stored().await?;
+        let mut unread =
+            Vec::from_iter(tables.iter().filter(|of| stored[&of.id].position.is_none()));
+        if unread.is_empty() || unread.len() == tables.len() {
+            return Ok(());
+        }
+        let changes = match self.catalog_changes(after, latest).await {
+            // A restore has lost that version, so all tables are reset.
+            Err(error) if error.code() == Code::AbandonedVersion => return Ok(()),
+            changes => changes?,
+        };
+        let created = changes.iter().filter(|of| matches!(of.effect, Effect::Created(_)));
+        let created = BTreeSet::from_iter(created.map(|of| of.stream));
+        unread.retain(|table| !created.contains(&table.id));
+        let Some(table) = unread.first() else { return Ok(()) };
+        let detail = format!(
+            "consumer {consumer:?} has not read {:?}, so it lacks the rows through {after}: start after \
+             version 0",
+            table.name
+        );
+        Err(Error::new(Code::UnknownCursor, detail))
+    }
+}
+
+impl TableReader {
+    /// The next event; `None` at the end of a reader that stops [once](TableReaderOptions::once). It waits
+    /// through outages. Dropping the future loses nothing.
+    pub async fn next_event(&mut self) -> Result<Option<TableEvent>> {
+        let events = self.events.get_mut().expect("it is never locked");
+        let failed = || Error::new(Code::Malformed, "the reader has failed; open it again");
+        match events.try_next().await? {
+            None if !lock(&self.commits).is_complete => Err(failed()),
+            event => Ok(event),
+        }
+    }
+
+    /// Records durably that the consumer has stored a [commit](TableEvent::Commit), so that the cluster may
+    /// free what precedes it. That of a commit before a restore or a replacement has no effect.
+    pub fn checkpoint(&self, version: Version) -> impl Future<Output = Result<()>> + Send + use<> {
+        let (checkpointer, commits) = (self.checkpointer.clone(), Arc::clone(&self.commits));
+        async move {
+            let Some(checkpointer) = checkpointer else {
+                return Err(Error::new(Code::Malformed, "a checkpoint needs a consumer"));
+            };
+            let Commits { first, last, .. } = *lock(&commits);
+            if version > last {
+                let detail = format!("cannot checkpoint {version}: the last commit was {last}");
+                return Err(Error::new(Code::FutureVersion, detail));
+            }
+            match first.is_some_and(|first| first <= version) {
+                true => checkpointer.checkpoint(version).await,
+                false => Ok(()),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for TableReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TableReader").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,131 @@
+//! What a table reader reads, and from where.
+
+use core::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{Code, Error, Result, Start, SubscribeOptions, Version};
+
+/// On idle tables, the first commit waits for a watermark.
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Options of [`Database::read_tables`](crate::Database::read_tables). By default it reads the latest rows,
+/// and then each version that changes them.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct TableReaderOptions {
+    pub(super) consumer: Option<String>,
+    pub(super) after: Option<Version>,
+    pub(super) at: Option<Version>,
+    pub(super) has_old_rows: bool,
+    pub(super) merges: bool,
+    pub(super) stops: bool,
+    pub(super) shard: Shard,
+}
+
+/// The keys of one worker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shard {
+    index: u32,
+    count: u32,
+}
+
+impl TableReaderOptions {
+    /// The defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Resumes after this consumer's last checkpoint, and retains what follows it. The reader then also
+    /// follows its tables through replacements and restores, which are errors without a consumer.
+    pub fn consumer(self, name: impl Into<String>) -> Self {
+        Self { consumer: Some(name.into()), ..self }
+    }
+
+    /// Resumes after a commit that the caller has stored with the rows. After version 0, all rows come first.
+    pub fn after(self, version: Version) -> Self {
+        Self { after: Some(version), ..self }
+    }
+
+    /// Begins with the rows at an earlier version, or at the end of the split transaction that it is in. It
+    /// fails with [`Code::Trimmed`] if compaction has replaced them, which any cursor before it prevents.
+    pub fn at(self, version: Version) -> Self {
+        Self { at: Some(version), ..self }
+    }
+
+    /// Sets [`RowChange::old_row`](crate::RowChange::old_row). The reader then keeps the tables' rows in a
+    /// temporary file, and reads them again when it resumes.
+    pub fn old_rows(self) -> Self {
+        Self { has_old_rows: true, ..self }
+    }
+
+    /// Joins the versions that are waiting into one commit, with only each key's last change.
+    pub fn merge(self) -> Self {
+        Self { merges: true, ..self }
+    }
+
+    /// Ends with the first commit that includes everything before this call, or at the given version.
+    pub fn once(self) -> Self {
+        Self { stops: true, ..self }
+    }
+
+    /// Reads only the keys of worker `index` of `count`, by their hash. Each worker needs its own consumer.
+    pub fn shard(self, index: u32, count: u32) -> Self {
+        Self { shard: Shard { index, count }, ..self }
+    }
+
+    pub(super) fn check(&self) -> Result<()> {
+        let Shard { index, count } = self.shard;
+        if index >= count {
+            let detail = format!("the shard's index ({index}) must be below its count ({count})");
+            return Err(Error::new(Code::Malformed, detail));
+        }
+        if self.at.is_some() && (self.after.is_some() || self.consumer.is_some()) {
+            let detail = "at cannot be combined with after or a consumer: read once at that version, and \
+                          then after it";
+            return Err(Error::new(Code::Malformed, detail));
+        }
+        Ok(())
+    }
+
+    /// The version whose rows the caller has, unless its cursors say that.
+    pub(super) fn start(&self) -> Option<Version> {
+        self.after.or(self.consumer.is_none().then_some(Version::ZERO))
+    }
+
+    pub(super) fn starts_empty(&self) -> bool {
+        self.start() == Some(Version::ZERO)
+    }
+
+    pub(super) fn for_subscription(&self) -> SubscribeOptions {
+        let options = SubscribeOptions::new().annotate().watermarks(WATERMARK_INTERVAL);
+        match (self.at, self.after, &self.consumer) {
+            (Some(version), ..) => options.start(Start::After(version)).with_rows(),
+            (_, after, Some(_)) => {
+                options.start(after.map_or(Start::Oldest, Start::After)).deliver_resets()
+            }
+            (_, Some(after), None) if after > Version::ZERO => options.start(Start::After(after)),
+            _ => options,
+        }
+    }
+}
+
+impl Shard {
+    /// Workers store their rows by this hash, so it must never change.
+    pub(super) fn has(self, key: &[u8]) -> bool {
+        self.count == 1 || xxh3_64(key) % u64::from(self.count) == u64::from(self.index)
+    }
+}
+
+impl Default for Shard {
+    fn default() -> Self {
+        Self { index: 0, count: 1 }
+    }
+}
+
+#[test]
+fn the_shard_of_a_key_is_frozen() {
+    let shard_of =
+        |key: &str| (0..7).position(|index| Shard { index, count: 7 }.has(key.as_bytes()));
+    assert_eq!(["", "[1]", "[2]"].map(shard_of), [4, 4, 0].map(Some));
+}

@@ -1,0 +1,291 @@
+//! The table reader, and the rows that a cursor retains for it (I45).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use common::internal::change;
+use millrace_client::{
+    Batch, PullOptions, Record, Schema, Start, SubscribeOptions, TableEvent, TableReader,
+    TableReaderOptions as Options, Version,
+};
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn a_cursor_retains_the_rows_at_its_version_and_no_older_snapshot() {
+    with_node(async |node, db| {
+        let table = db.table("t").await.unwrap();
+        let mut versions = Vec::new();
+        for round in ["1", "2", "3", "4"] {
+            put(&db, &table, "a", round).await;
+            node.cli(&["stream", "compact", "t"]);
+            put(&db, &table, "b", round).await;
+            versions.push(db.latest_version().await.unwrap());
+            if round == "2" {
+                db.mark_applied("c", &[table.stream()], versions[1]).await.unwrap();
+            }
+        }
+        let rows_at = async |version| {
+            let mut reader = db.read_tables(&["t"], Options::new().at(version).once()).await?;
+            let (events, commit) = next_commit(&mut reader).await;
+            assert_eq!((commit, reader.next_event().await?), (version, None));
+            Ok(events)
+        };
+        assert_eq!(code(rows_at(versions[0]).await), Code::Trimmed);
+        for (version, round) in versions.iter().zip(1..).skip(1) {
+            assert_eq!(rows_at(*version).await.unwrap(), format!("reset t; t a={round} b={round}"));
+        }
+
+        let pulled = api::pull(node, json!({"streams": ["t"], "consumer": "c", "with_rows": true}));
+        let records = pulled.iter().flat_map(|of| of["records"].as_array().unwrap());
+        let values = String::from_iter(records.map(|of| of["value"].as_str().unwrap()));
+        assert_eq!((&*values, &pulled[0]["partial"]), ("1223344", &json!(true)));
+
+        db.unsubscribe("c", &[table.stream()]).await.unwrap();
+        node.cli(&["stream", "compact", "t"]);
+        assert_eq!(code(rows_at(versions[2]).await), Code::Trimmed);
+        assert_eq!(db.offsets(table.stream()).await.unwrap().start.0, 8);
+    });
+}
+
+#[test]
+fn a_subscription_with_rows_is_partial_until_its_cursor() {
+    with_node(async |node, db| {
+        let (table, events) = (db.table("t").await.unwrap(), db.stream("e").await.unwrap());
+        put(&db, &table, "a", "1").await;
+        node.cli(&["stream", "compact", "t"]);
+        put(&db, &table, "b", "2").await;
+        db.append(&events, "before").await.unwrap();
+        let (streams, cursor) = ([table.stream(), &events], db.latest_version().await.unwrap());
+        db.mark_applied("c", &streams, cursor).await.unwrap();
+        db.append(&events, "after").await.unwrap();
+
+        let options = SubscribeOptions::new().with_rows();
+        let mut subscription = db.subscribe_with("c", &streams, options).await.unwrap();
+        assert_eq!(subscription.whole_after(), cursor);
+        for expected in [("1", true), ("2", true), ("after", false)] {
+            let Batch { records, may_be_partial, .. } = subscription.next_batch().await.unwrap();
+            assert_eq!(
+                (str::from_utf8(&records[0].record.value).unwrap(), may_be_partial),
+                expected
+            );
+        }
+    });
+}
+
+#[test]
+fn rows_come_once_and_a_resumed_reader_has_the_old_ones() {
+    with_node(async |node, db| {
+        let (left, right) = (db.table("l").await.unwrap(), db.table("r").await.unwrap());
+        for (key, value) in [("a", "0"), ("gone", "0"), ("b", "1")] {
+            put(&db, &left, key, value).await;
+        }
+        node.cli(&["stream", "compact", "l"]);
+        put(&db, &left, "a", "1").await;
+        db.run(async |tx| tx.delete(&left, "gone")).await.unwrap();
+        let open =
+            async || db.read_tables(&["r", "l"], Options::new().consumer("c").old_rows()).await;
+        let mut reader = open().await.unwrap();
+        let (events, version) = next_commit(&mut reader).await;
+        assert_eq!(events, "reset l; l a=1 b=1; reset r");
+        assert_eq!(code(reader.checkpoint(version.plus(1)).await), Code::FutureVersion);
+        reader.checkpoint(version).await.unwrap();
+        drop(reader);
+
+        db.run(async |tx| {
+            tx.put(&left, "a", "2")?;
+            tx.delete(&left, "b")?;
+            tx.delete(&left, "never")?;
+            tx.put(&right, "c", "3")
+        })
+        .await
+        .unwrap();
+        put(&db, &left, "a", "4").await;
+        node.cli(&["stream", "compact", "l"]);
+        let mut reader = open().await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "l a=1>2 b=1>; r c=3");
+        assert_eq!(next_commit(&mut reader).await.0, "l a=2>4");
+    });
+}
+
+#[test]
+fn a_replacement_resets_only_its_table_and_repeats_no_schema_of_another() {
+    with_node(async |_, db| {
+        let schema =
+            |columns: &str| format!("k int primary key{columns}").parse::<Schema>().unwrap();
+        let kept = db.typed_table("kept", &schema("")).await.unwrap();
+        let mut other = db.typed_table("other", &schema("")).await.unwrap();
+        db.set_schema(kept.stream(), &schema(", a int")).await.unwrap();
+        put(&db, &kept, "[1]", r#"{"k":1}"#).await;
+        let open = async |after| {
+            let options = Options::new().consumer("c").after(after);
+            db.read_tables(&["kept", "other"], options).await.unwrap()
+        };
+        let mut reader = open(Version::ZERO).await;
+        let (events, mut version) = next_commit(&mut reader).await;
+        assert_eq!(events, r#"reset kept(k,a); kept [1]={"k":1}; reset other(k)"#);
+
+        for is_running in [true, false] {
+            db.run(async |tx| {
+                tx.delete_table(&other).await?;
+                tx.put(&tx.create_table("other", &schema(", b int")).await?, "[2]", r#"{"k":2}"#)
+            })
+            .await
+            .unwrap();
+            other = db.table("other").await.unwrap();
+            if !is_running {
+                reader = open(version).await;
+            }
+            let events;
+            (events, version) = next_commit(&mut reader).await;
+            assert_eq!(events, r#"reset other(k,b); other [2]={"k":2}"#);
+        }
+
+        db.set_schema(kept.stream(), &schema(", a int, c int")).await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "alter kept(k,a,c)");
+        db.run(async |tx| tx.truncate(&kept)).await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "reset kept(k,a,c)");
+    });
+}
+
+#[test]
+fn stored_partial_puts_are_completed_in_every_shard() {
+    with_node(async |node, db| {
+        let table = db.table("t").await.unwrap();
+        put(&db, &table, "[1]", r#"{"long":"x","n":0}"#).await;
+        let after = db.latest_version().await.unwrap();
+        let mut moved = Record::put("[2]", r#"{"n":1}"#);
+        change::mark_partial(&mut moved, Some(b"[1]"));
+        let (mut transaction, id) = (client::Transaction::new(), table.stream().id());
+        transaction.record(id, &Record::delete("[1]")).record(id, &moved);
+        node.client().await.commit(transaction).await.unwrap();
+
+        let mut found = Vec::new();
+        for index in 0..7 {
+            let options = Options::new().after(after).shard(index, 7);
+            found.push(next_commit(&mut db.read_tables(&["t"], options).await.unwrap()).await.0);
+        }
+        found.retain(|events| !events.is_empty());
+        found.sort();
+        assert_eq!(found, ["t [1]=", r#"t [2]={"long":"x","n":1}"#]);
+    });
+}
+
+#[test]
+fn a_table_of_many_events_is_shared_by_workers_and_merged() {
+    with_node(async |_, db| {
+        let (table, value) = (db.table("t").await.unwrap(), "x".repeat(10_000));
+        for first in (0..1000).step_by(100) {
+            let keys = first..first + 100;
+            db.run(async |tx| {
+                keys.clone().try_for_each(|key| tx.put(&table, format!("{key}"), &value))
+            })
+            .await
+            .unwrap();
+        }
+        for after in [Version::ZERO, Version(1)] {
+            let (mut counts, mut event_count) = (BTreeMap::<Bytes, u32>::new(), 0);
+            for index in 0..2 {
+                let options = Options::new().after(after).shard(index, 2).merge().once();
+                let mut reader = db.read_tables(&["t"], options).await.unwrap();
+                while let Some(event) = reader.next_event().await.unwrap() {
+                    let TableEvent::Changes { changes, .. } = event else { continue };
+                    assert!(changes.len() < 600, "an event of {} rows", changes.len());
+                    changes.into_iter().for_each(|of| *counts.entry(of.key).or_default() += 1);
+                    event_count += 1;
+                }
+            }
+            assert!(event_count > 2 && counts.len() == 1000 && counts.values().all(|of| *of == 1));
+        }
+    });
+}
+
+#[test]
+fn what_would_give_wrong_rows_is_refused() {
+    with_node(async |_, db| {
+        db.stream("e").await.unwrap();
+        for name in ["a", "added"] {
+            put(&db, &db.table(name).await.unwrap(), "k", "v").await;
+        }
+        let mut reader = db.read_tables(&["a"], Options::new().consumer("c")).await.unwrap();
+        let version = next_commit(&mut reader).await.1;
+        let resuming = Options::new().consumer("c").after(version);
+        for (names, options, expected) in [
+            (&["missing"][..], Options::new(), Code::UnknownStream),
+            (&[], Options::new(), Code::UnknownStream),
+            (&["e"], Options::new(), Code::WrongKind),
+            (&["a"], Options::new().shard(2, 2), Code::Malformed),
+            (&["a"], Options::new().consumer("c").at(version), Code::Malformed),
+            (&["a"], Options::new().at(Version::MAX), Code::FutureVersion),
+            (&["a", "added"], resuming.clone(), Code::UnknownCursor),
+        ] {
+            assert_eq!(code(db.read_tables(names, options).await), expected, "{names:?}");
+        }
+        assert_eq!(code(db.find("missing").await), Code::UnknownStream);
+
+        db.typed_table("later", &"k int primary key".parse().unwrap()).await.unwrap();
+        let mut reader = db.read_tables(&["a", "later"], resuming).await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "reset later(k)");
+    });
+}
+
+#[test]
+fn a_long_pull_holds_its_rows_until_it_ends() {
+    with_node(async |node, db| {
+        let (table, value) = (db.table("t").await.unwrap(), "x".repeat(600_000));
+        let write_all = async |value: &str| {
+            for key in ["a", "b", "c", "d", "e", "f"] {
+                put(&db, &table, key, value).await;
+            }
+            node.cli(&["stream", "compact", "t"]);
+        };
+        write_all(&value).await;
+        let mut pull =
+            db.pull(&[table.stream()], PullOptions::new().start(Start::Oldest)).await.unwrap();
+        // The time after which a scan counts as long.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let mut count = pull.next_batch().await.unwrap().unwrap().records.len();
+        write_all("new").await;
+        while let Some(batch) = pull.next_batch().await.unwrap() {
+            assert!(batch.records.iter().all(|of| of.record.value == value));
+            count += batch.records.len();
+        }
+        let retention = node.client().await.handle().retention(table.stream().id()).await.unwrap();
+        assert_eq!((count, retention.cursors.len()), (6, 0));
+    });
+}
+
+/// The events through the next commit as text, and its version.
+async fn next_commit(reader: &mut TableReader) -> (String, Version) {
+    let columns = |schema: Option<&Schema>| {
+        let names =
+            schema.map(|of| Vec::from_iter(of.columns.iter().map(|of| &*of.name)).join(","));
+        names.map(|names| format!("({names})")).unwrap_or_default()
+    };
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let mut events = Vec::new();
+    loop {
+        events.push(match reader.next_event().await.unwrap().unwrap() {
+            TableEvent::Commit(version) => return (events.join("; "), version),
+            TableEvent::Reset { table, schema, .. } => {
+                format!("reset {table}{}", columns(schema.as_deref()))
+            }
+            TableEvent::Alter { table, schema, .. } => {
+                format!("alter {table}{}", columns(Some(&schema)))
+            }
+            TableEvent::Changes { table, changes, .. } => {
+                let changes = changes.iter().map(|of| {
+                    let old = of.old_row.as_ref().map(|old| text(old) + ">").unwrap_or_default();
+                    format!(
+                        " {}={old}{}",
+                        text(&of.key),
+                        of.row.as_ref().map(text).unwrap_or_default()
+                    )
+                });
+                format!("{table}{}", String::from_iter(changes))
+            }
+            other => panic!("{other:?}"),
+        });
+    }
+}
