@@ -121,6 +121,8 @@ impl Gateway {
         } else {
             options
         };
+        let needs_rows = request.with_rows && token.is_none_or(|of| of.starts_hash.is_some());
+        let options = if needs_rows { options.with_rows() } else { options };
         let streams = self.db.find_readable(&request.streams).await?;
         if let (Some(keys), None) = (&keys, &request.prefix) {
             keys.check(&streams)?;
@@ -181,6 +183,7 @@ impl Gateway {
         let trimmed = pull.subscription.trimmed_streams();
         first.trimmed_streams = trimmed.iter().map(|id| pull.names[id].clone()).collect();
         first.log_id = Some(log_id);
+        first.with_rows = request.with_rows;
         first.incomplete_topics = pull.report_once(topics);
         let rest = stream::try_unfold(Box::new(pull), |mut pull| async move {
             let Some(mut response) = pull.next().await? else { return Ok(None) };

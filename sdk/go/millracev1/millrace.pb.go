@@ -1537,7 +1537,10 @@ type PullRequest struct {
 	Key       []byte `protobuf:"bytes,11,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	KeyPrefix []byte `protobuf:"bytes,12,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
 	// Sets `schemas` and `unfinished` even if no stream has a schema when the pull begins.
-	Annotate      bool `protobuf:"varint,13,opt,name=annotate,proto3" json:"annotate,omitempty"`
+	Annotate bool `protobuf:"varint,13,opt,name=annotate,proto3" json:"annotate,omitempty"`
+	// Begins with the rows that each table has at the start, in `partial` responses. The consumer's cursors on
+	// tables move back until it advances them.
+	WithRows      bool `protobuf:"varint,14,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1663,6 +1666,13 @@ func (x *PullRequest) GetAnnotate() bool {
 	return false
 }
 
+func (x *PullRequest) GetWithRows() bool {
+	if x != nil {
+		return x.WithRows
+	}
+	return false
+}
+
 // One version, or a part of it. The first response has no records: it gives the start and the streams.
 type PullResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1698,7 +1708,9 @@ type PullResponse struct {
 	// In the last part of a version: all schemas in the call's first version, and then the new ones.
 	Schemas []*StreamSchema `protobuf:"bytes,13,rep,name=schemas,proto3" json:"schemas,omitempty"`
 	// In the first response. Versions compare between pulls with the same id. 0 without any stream.
-	LogId         *uint64 `protobuf:"varint,14,opt,name=log_id,json=logId,proto3,oneof" json:"log_id,omitempty"`
+	LogId *uint64 `protobuf:"varint,14,opt,name=log_id,json=logId,proto3,oneof" json:"log_id,omitempty"`
+	// In the first response, as in the request. Older nodes ignore that field.
+	WithRows      bool `protobuf:"varint,15,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1829,6 +1841,13 @@ func (x *PullResponse) GetLogId() uint64 {
 		return *x.LogId
 	}
 	return 0
+}
+
+func (x *PullResponse) GetWithRows() bool {
+	if x != nil {
+		return x.WithRows
+	}
+	return false
 }
 
 type StreamSchema struct {
@@ -3073,7 +3092,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xf6\x03\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\x93\x04\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -3089,12 +3108,13 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x03key\x18\v \x01(\fH\x03R\x03key\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01\x12\x1a\n" +
-	"\bannotate\x18\r \x01(\bR\bannotateB\t\n" +
+	"\bannotate\x18\r \x01(\bR\bannotate\x12\x1b\n" +
+	"\twith_rows\x18\x0e \x01(\bR\bwithRowsB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_msB\x06\n" +
 	"\x04_keyB\r\n" +
-	"\v_key_prefix\"\x96\x04\n" +
+	"\v_key_prefix\"\xb3\x04\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -3112,7 +3132,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"unfinished\x18\f \x01(\bR\n" +
 	"unfinished\x123\n" +
 	"\aschemas\x18\r \x03(\v2\x19.millrace.v1.StreamSchemaR\aschemas\x12\x1a\n" +
-	"\x06log_id\x18\x0e \x01(\x04H\x01R\x05logId\x88\x01\x01B\a\n" +
+	"\x06log_id\x18\x0e \x01(\x04H\x01R\x05logId\x88\x01\x01\x12\x1b\n" +
+	"\twith_rows\x18\x0f \x01(\bR\bwithRowsB\a\n" +
 	"\x05_doneB\t\n" +
 	"\a_log_id\"S\n" +
 	"\fStreamSchema\x12\x16\n" +

@@ -410,6 +410,9 @@ pub struct PullRequest {
     pub key_prefix: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bool, tag = "13")]
     pub annotate: bool,
+    #[prost(bool, tag = "14")]
+    #[serde(alias = "withRows")]
+    pub with_rows: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -454,6 +457,9 @@ pub struct PullResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub log_id: ::core::option::Option<u64>,
+    #[prost(bool, tag = "15")]
+    #[serde(alias = "withRows")]
+    pub with_rows: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

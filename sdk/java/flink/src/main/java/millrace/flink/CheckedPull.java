@@ -108,6 +108,7 @@ final class CheckedPull implements AutoCloseable {
         pull = client.pull(opening.build());
         var first = pull.next();
         checkNewJob(first.getAddedList());
+        checkRows(first);
         checkNotTrimmed(first.getTrimmedStreamsList());
         return first;
     }
@@ -141,6 +142,18 @@ final class CheckedPull implements AutoCloseable {
                 checkState(client.describeStream(stream.getName()).getFirstOffset() == 0,
                         "%s is compacted or trimmed, %s", stream.getName(), advice);
             }
+        }
+    }
+
+    /** A job that starts at its cursors needs the rows of a table, unless those count as events. */
+    private void checkRows(PullResponse first) {
+        var tables = first.getAddedList().stream().filter(Stream::getIsTable).map(Stream::getName).toList();
+        var events = tables.stream().filter(options.get(MillraceOptions.INSERT_ONLY)::contains).toList();
+        if (request.getWithRows() && !tables.isEmpty()) {
+            checkState(first.getWithRows(), "scan.start (cursor) needs the rows of %s: upgrade the nodes",
+                    tables);
+            checkState(events.isEmpty(), "scan.start (cursor) would repeat the rows of %s: read the tables "
+                    + "of scan.insert-only in a source of their own", events);
         }
     }
 

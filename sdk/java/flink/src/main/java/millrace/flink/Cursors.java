@@ -57,9 +57,8 @@ final class Cursors {
     void checkUnused(List<Stream> streams) {
         for (var stream : streams) {
             checkState(!hasCursor(stream.getName()),
-                    "scan.consumer (%s) already has a cursor in %s: restore its job%s, or drop the cursor",
-                    // A job that starts at the cursor lacks a table's earlier rows.
-                    consumer, stream.getName(), stream.getIsTable() ? "" : ", set scan.start to cursor");
+                    "scan.consumer (%s) already has a cursor in %s: restore its job, set scan.start to "
+                    + "cursor, or drop the cursor", consumer, stream.getName());
         }
     }
 

@@ -52,6 +52,8 @@ public final class MillraceOptions {
 
     // Not for users: the SQL source sets it for a format that has old rows of its own.
     static final ConfigOption<Boolean> NEEDS_HISTORY = flag("internal.needs-history");
+    // The source retracts the rows of its streams, except those of scan.insert-only.
+    static final ConfigOption<Boolean> KEEPS_ROWS = flag("internal.keeps-rows");
     // A batch scan's consumer. Its cursors only keep the input while the scan runs.
     static final ConfigOption<String> TEMPORARY_CONSUMER = text("internal.temporary-consumer");
 

@@ -32,7 +32,8 @@ public final class MillraceSource {
     /** Inserts and retractions of whole rows, in order for each stream. It keeps the rows in keyed state. */
     public static DataStream<Change> changelog(StreamExecutionEnvironment flink, Configuration options) {
         var fold = new FoldRows(options.get(INSERT_ONLY), options.get(ACCEPT_PARTIAL));
-        var records = pull(flink, options, !options.get(INSERT_ONLY).contains(FoldRows.ALL_STREAMS));
+        boolean keepsRows = !options.get(INSERT_ONLY).contains(FoldRows.ALL_STREAMS);
+        var records = pull(flink, options.clone().set(MillraceOptions.KEEPS_ROWS, keepsRows), keepsRows);
         var changes = records.keyBy(LogRecord::stream).flatMap(fold).name("Millrace rows");
         return identify(changes, "rows", options);
     }

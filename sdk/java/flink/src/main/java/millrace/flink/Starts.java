@@ -1,6 +1,7 @@
 package millrace.flink;
 
 import static millrace.flink.MillraceOptions.CONSUMER;
+import static millrace.flink.MillraceOptions.INSERT_ONLY;
 import static millrace.flink.MillraceOptions.PREFIX;
 import static millrace.flink.MillraceOptions.REMOVED;
 import static millrace.flink.MillraceOptions.START;
@@ -87,7 +88,7 @@ final class Starts {
             var kept =
                     old.request().getStreamsList().stream().filter(options.get(STREAMS)::contains).toList();
             var request = request(kept, old.request().hasPrefix(), waits)
-                    .setResumeToken(old.request().getResumeToken());
+                    .setResumeToken(old.request().getResumeToken()).setWithRows(old.request().getWithRows());
             if (!old.request().getConsumer().isEmpty()) {
                 request.setConsumer(options.get(CONSUMER, ""));
             }
@@ -104,7 +105,9 @@ final class Starts {
                 .setFollow(!scan.isBounded() || scan.sharesEnd());
         options.getOptional(PREFIX).filter(prefix -> withPrefix).ifPresent(request::setPrefix);
         if (options.get(START) == MillraceOptions.Start.CURSOR) {
-            request.setConsumer(options.get(CONSUMER));
+            boolean hasOnlyInserts = !request.hasPrefix() && options.get(INSERT_ONLY).containsAll(streams);
+            request.setConsumer(options.get(CONSUMER))
+                    .setWithRows(options.get(MillraceOptions.KEEPS_ROWS) && !hasOnlyInserts);
         }
         return waits ? request.setWatermarkMs(ALIGNED_WATERMARK_MS) : request;
     }

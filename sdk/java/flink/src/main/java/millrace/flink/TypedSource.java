@@ -134,8 +134,9 @@ final class TypedSource implements ScanTableSource, LookupTableSource, SupportsP
     private DataStream<LogRecord> pull(StreamExecutionEnvironment flink, RowDecoder decoder) {
         var timestamps = isBatch ? Scan.Timestamps.OFFSET
                 : watermarks == null ? Scan.Timestamps.COMMIT_TIME : Scan.Timestamps.ROW;
+        var scanned = options.clone().set(MillraceOptions.KEEPS_ROWS, !isInsertOnly());
         var source =
-                new PullSource(new Scan(name, options, plan.reading(rowType().getFieldNames()), timestamps));
+                new PullSource(new Scan(name, scanned, plan.reading(rowType().getFieldNames()), timestamps));
         var strategy = timestamps == Scan.Timestamps.ROW
                 ? new RowWatermarks(watermarks, decoder) : WatermarkStrategy.<LogRecord>noWatermarks();
         // The readers of a batch job need not run at the same time.
