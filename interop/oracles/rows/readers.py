@@ -100,6 +100,30 @@ def sdk_subscription_with_resets(subject: Subject, replica: Replica) -> Result:
 
 
 @reader(lambda subject: subject.is_table)
+def table_reader(subject: Subject, replica: Replica) -> Result:
+    """It stores its version, and checks the old rows against its copy."""
+    consumer, after = f"reader-of-{subject.name}", int(replica.position or 0)
+    sdk = subject.via.sdk
+    with sdk.read_tables(subject.name, consumer=consumer, after=after, old_rows=True, once=True) as events:
+        for event in events:
+            replica.apply_event(event, has_old_rows=True)
+            if isinstance(event, millrace.Commit):
+                replica.position = str(event.version)
+                events.checkpoint(event.version)
+    return replica.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
+def table_reader_in_shards(subject: Subject, _: Replica) -> Result:
+    version = subject.via.sdk.latest_version()
+    for index in range(2):
+        shard = Replica()
+        for event in subject.via.sdk.read_tables(subject.name, at=version, shard=(index, 2), once=True):
+            shard.apply_event(event, has_old_rows=False)
+        yield from shard.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
 def api_scan(subject: Subject, _: Replica) -> Result:
     (result,) = subject.via.api().call("read", {"reads": [{"table": subject.name}]})["results"]
     return [row["value"] for row in result["rows"]]

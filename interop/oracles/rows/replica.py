@@ -6,6 +6,8 @@ from collections.abc import Iterable, Mapping
 import millrace
 
 from interop.api.curl import Json
+from interop.oracles.bugs import WrongResult
+from interop.oracles.rows.model import Row, canonical
 
 
 class Replica:
@@ -18,6 +20,16 @@ class Replica:
         for record in records:
             headers = {name.decode(): value.decode(errors="replace") for name, value in record.headers}
             self.apply(record.op, record.key.decode(), record.value.decode(), headers)
+
+    def apply_event(self, event: millrace.Event, *, has_old_rows: bool) -> None:
+        if isinstance(event, millrace.Reset):
+            self.rows.clear()
+        for key, row, old_row in event if isinstance(event, millrace.Changes) else ():
+            old = self.rows.pop(str(key), None)
+            if has_old_rows and canonical([old]) != canonical([text_of(old_row)]):
+                raise WrongResult(f"the old row of {key} is {old_row}, and the copy had {old}")
+            if (text := text_of(row)) is not None:
+                self.rows[str(key)] = text
 
     def apply_cli(self, records: Iterable[Json]) -> None:
         for record in records:
@@ -43,3 +55,11 @@ class Replica:
             self.rows[key] = value
         elif op == "truncate" or headers.get("action") == "T":
             self.rows.clear()
+
+
+def text_of(row: Row | None) -> str | None:
+    """The JSON of a table reader's row."""
+    if row is None:
+        return None
+    value = row.get("value")
+    return value.decode() if isinstance(value, bytes) else json.dumps(row, default=str)

@@ -7,7 +7,7 @@ from interop.harness import Failure
 from interop.oracles.rows.events import Event
 from interop.oracles.rows.interfaces import ERRORS
 from interop.oracles.rows.model import Difference, canonical
-from interop.oracles.rows.readers import READERS, Reader, sdk_subscription_with_resets
+from interop.oracles.rows.readers import READERS, Reader, sdk_subscription_with_resets, table_reader
 from interop.oracles.rows.replica import Replica
 from interop.oracles.rows.subject import Subject
 from interop.oracles.rows.threads import concurrently
@@ -15,7 +15,7 @@ from interop.oracles.rows.writers import write_through_all
 
 # After these events only, a reader that resumes may get one of these errors. It then starts again.
 RESETTING_EVENTS = ("recreate", "restore")
-NEVER_REFUSED = (sdk_subscription_with_resets,)
+NEVER_REFUSED = (sdk_subscription_with_resets, table_reader)
 RESET_ERRORS = (
     "unknown_stream",
     "abandoned_version",

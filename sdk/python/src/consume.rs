@@ -24,7 +24,7 @@ type BatchFields = (
     Vec<(u64, SchemaFields)>,
     Vec<String>,
 );
-type SchemaFields =
+pub(crate) type SchemaFields =
     (Vec<(String, String, bool)>, Vec<String>, u64, bool, Option<String>, Option<String>);
 
 #[pyclass(frozen, module = "millrace._native")]
@@ -39,8 +39,8 @@ pub(crate) struct Service(pub(crate) Handle<sdk::Service>);
 #[pyclass(frozen, module = "millrace._native")]
 pub(crate) struct Feed(pub(crate) Exclusive<sdk::Feed>);
 
-/// Appends its batch to the list as it becomes a Python object. No signal handler can run in between.
-struct Taken(Option<BatchFields>, Py<PyList>);
+/// Appends its value to the list as it becomes a Python object. No signal handler can run in between.
+pub(crate) struct Taken<T>(pub(crate) Option<T>, pub(crate) Py<PyList>);
 
 enum Batches {
     Pull(sdk::Pull),
@@ -71,10 +71,7 @@ impl Reader {
             };
             Ok(Taken(batch.map(batch_fields), taken))
         })?;
-        Ok(Call::new(self.0.connection(), async move {
-            let Some(Timeout(timeout)) = timeout else { return next.await };
-            tokio::time::timeout(timeout, next).await.map_err(|_| Failure::NoBatch(timeout))?
-        }))
+        Ok(Call::new(self.0.connection(), within(timeout, next)))
     }
 
     fn close(&self) {
@@ -128,7 +125,7 @@ impl Feed {
     }
 }
 
-impl<'py> IntoPyObject<'py> for Taken {
+impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Taken<T> {
     type Target = PyList;
     type Output = Bound<'py, PyList>;
     type Error = PyErr;
@@ -165,6 +162,14 @@ impl From<FilterTerms> for Filter {
         let kind = if terms.by_commit { TimeKind::Commit } else { TimeKind::Event };
         filter.within(TimeRange::new(kind, terms.since_us, terms.until_us))
     }
+}
+
+pub(crate) async fn within<T>(
+    timeout: Option<Timeout>,
+    next: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let Some(Timeout(timeout)) = timeout else { return next.await };
+    tokio::time::timeout(timeout, next).await.map_err(|_| Failure::NoBatch(timeout))?
 }
 
 fn batch_fields(batch: sdk::Batch) -> BatchFields {

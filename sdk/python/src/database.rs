@@ -17,6 +17,7 @@ use crate::consume::{
     Checkpointer, Feed, FilterTerms, Reader, Service, Start, record_fields, schema_fields,
 };
 use crate::convert::{Data, Failure, Result, Timeout};
+use crate::tables::{ReaderTerms, TableReader};
 use crate::transaction::{Attempts, Options};
 
 #[pyclass(frozen, module = "millrace._native")]
@@ -260,6 +261,15 @@ impl Database {
                 whole_after,
                 trimmed,
             ))
+        })
+    }
+
+    fn read_tables(&self, names: Vec<String>, terms: ReaderTerms) -> Result<Call> {
+        let connection = self.0.connection().clone();
+        self.0.call(|db| async move {
+            let names = Vec::from_iter(names.iter().map(String::as_str));
+            let reader = db.read_tables(&names, terms.into()).await?;
+            Ok(TableReader(connection.exclusive("reader", reader)))
         })
     }
 

@@ -11,6 +11,8 @@ mod connection;
 mod consume;
 mod convert;
 mod database;
+mod rows;
+mod tables;
 mod transaction;
 
 #[pyo3::pymodule]
@@ -21,6 +23,10 @@ mod _native {
     use crate::consume::{Checkpointer, Feed, Reader, Service};
     #[pymodule_export]
     use crate::database::{Database, Stream, Table, connect};
+    #[pymodule_export]
+    use crate::rows::Rows;
+    #[pymodule_export]
+    use crate::tables::TableReader;
     #[pymodule_export]
     use crate::transaction::{Attempts, Commit, Transaction};
 

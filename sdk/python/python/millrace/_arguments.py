@@ -29,6 +29,11 @@ def check_choice(name: str, value: str, *choices: str) -> None:
         raise ValueError(f"{name} ({value!r}) must be {' or '.join(map(repr, choices))}")
 
 
+def check_not_negative(name: str, value: int | None) -> None:
+    if value is not None and value < 0:
+        raise ValueError(f"{name} ({value}) must be at least 0")
+
+
 def bounds(begin: Data | None, end: Data | None, prefix: Data | None) -> tuple[Data | None, ...]:
     if prefix is not None:
         at_most_one(begin=begin, end=end, prefix=prefix)
@@ -63,9 +68,8 @@ def start_position(
     at_most_one(start=start, after=after, offset=offset)
     if start is not None:
         check_choice("start", start, "oldest", "newest")
-    for name, value in (("after", after), ("offset", offset)):
-        if value is not None and value < 0:
-            raise ValueError(f"{name} ({value}) must be at least 0")
+    check_not_negative("after", after)
+    check_not_negative("offset", offset)
     return start == "newest", after
 
 

@@ -7,6 +7,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from uuid import UUID
 
 from . import _native, aio
+from ._events import Event
 from ._results import Batch, Committed, Update
 from .aio._database import open_database, with_mode
 from .aio._tracking import tracked
@@ -158,6 +159,34 @@ class Subscription(Pull):
     checkpoint = _method(aio.Subscription.checkpoint)
 
 
+class TableReader(_Closing, Iterator[Event]):
+    __doc__ = aio.TableReader.__doc__
+
+    _inner: aio.TableReader
+
+    # As in `Pull`, the handlers must be in the outermost frame.
+    def next_event(self, timeout: float | None = None) -> Event | None:
+        taken: list[_native._Event] = []
+        try:
+            return _finish(self._inner._take(timeout, taken))
+        except BaseException:
+            self._inner._unread[:0] = taken
+            raise
+
+    def __next__(self) -> Event:
+        taken: list[_native._Event] = []
+        try:
+            if event := _finish(self._inner._take(None, taken)):
+                return event
+        except BaseException:
+            self._inner._unread[:0] = taken
+            raise
+        raise StopIteration
+
+    next_event.__doc__ = aio.TableReader.next_event.__doc__
+    checkpoint = _method(aio.TableReader.checkpoint)
+
+
 class Service(_Runner):
     __doc__ = aio.Service.__doc__
 
@@ -187,6 +216,7 @@ class Database(_Runner, _Closing):
     read_stream = _method(aio.Database.read_stream)
     pull = _then(_method(aio.Database.pull), Pull)
     subscribe = _then(_method(aio.Database.subscribe), Subscription)
+    read_tables = _then(_method(aio.Database.read_tables), TableReader)
     unsubscribe = _method(aio.Database.unsubscribe)
     mark_applied = _method(aio.Database.mark_applied)
     wait_applied = _method(aio.Database.wait_applied)

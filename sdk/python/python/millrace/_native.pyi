@@ -1,6 +1,6 @@
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import GenericAlias
-from typing import Generic, TypeAlias, TypeVar, final
+from typing import Any, Generic, TypeAlias, TypeVar, final
 
 from ._arguments import Data
 
@@ -14,9 +14,11 @@ __all__ = [
     "Feed",
     "Notifier",
     "Reader",
+    "Rows",
     "Service",
     "Stream",
     "Table",
+    "TableReader",
     "Transaction",
     "connect",
 ]
@@ -28,6 +30,7 @@ _Schemas: TypeAlias = list[tuple[int, _Schema]]
 _Batch: TypeAlias = tuple[
     int, int, list[_Record], bool, list[tuple[int, str]], list[int], bool, _Schemas, list[str]
 ]
+_Event: TypeAlias = tuple[str, str, int, _Schema | None, list[Rows]]
 _Bounds: TypeAlias = tuple[Data | None, ...]
 _Options: TypeAlias = tuple[float | None, bytes | None]
 _Source: TypeAlias = Stream | Table
@@ -113,6 +116,7 @@ class Database:
         watermarks: float | None,
         choices: tuple[int, bool, bool, bool],
     ) -> Call[tuple[Reader, Checkpointer, list[Stream], int, list[int]]]: ...
+    def read_tables(self, names: list[str], terms: Mapping[str, object]) -> Call[TableReader]: ...
     def unsubscribe(self, consumer: str, streams: list[_Source]) -> Call[object]: ...
     def wait_applied(self, consumer: str, streams: list[_Source], version: int) -> Call[object]: ...
     def service(self, name: str, streams: list[_Source], mark: int) -> Call[tuple[Service, Feed]]: ...
@@ -161,6 +165,21 @@ class Commit:
 class Reader:
     def next_batch(self, timeout: float | None, taken: list[_Batch]) -> Call[object]: ...
     def close(self) -> None: ...
+
+@final
+class TableReader:
+    def next_event(self, timeout: float | None, taken: list[_Event]) -> Call[object]: ...
+    def checkpoint(self, version: int) -> Call[object]: ...
+    def close(self) -> None: ...
+
+@final
+class Rows:
+    @property
+    def columns(self) -> tuple[str, ...]: ...
+    def __len__(self) -> int: ...
+    def __iter__(self) -> Iterator[dict[str, Any]]: ...
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object: ...
+    def _by_change(self) -> list[dict[str, Any] | None]: ...
 
 @final
 class Checkpointer:

@@ -2,6 +2,7 @@
 
 from ._consume import Feed, Pull, Service, Subscription
 from ._database import Database, connect
+from ._tables import TableReader
 from ._transaction import Transaction
 
-__all__ = ["Database", "Feed", "Pull", "Service", "Subscription", "Transaction", "connect"]
+__all__ = ["Database", "Feed", "Pull", "Service", "Subscription", "TableReader", "Transaction", "connect"]

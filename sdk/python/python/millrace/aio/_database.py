@@ -20,6 +20,7 @@ from .._arguments import (
     Time,
     at_most_one,
     check_choice,
+    check_not_negative,
     header_list,
     microseconds,
     start_position,
@@ -30,6 +31,7 @@ from .._results import Committed, Decoder, Page, Retention
 from .._schema import Schema, decode_schema
 from ._calls import Closing, wait
 from ._consume import Feed, Pull, Service, Subscription
+from ._tables import TableReader
 from ._transaction import Runner, outcome
 
 P = ParamSpec("P")
@@ -211,6 +213,34 @@ class Database(Runner, Closing):
         opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks, choices)
         reader, checkpointer, found, whole_after, trimmed = await wait(opening)
         return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))
+
+    async def read_tables(
+        self,
+        tables: str | Table | Iterable[str | Table],
+        *,
+        consumer: str | None = None,
+        after: int | None = None,
+        at: int | None = None,
+        old_rows: bool = False,
+        merge: bool = False,
+        once: bool = False,
+        shard: tuple[int, int] = (0, 1),
+    ) -> TableReader:
+        """Reads the rows of tables at one version, and then their changes in whole transactions.
+
+        `consumer` resumes after its last checkpoint, and follows tables through replacements and restores.
+        `after` resumes after a commit that you have stored with the rows; after 0, all rows come first.
+        `at` begins with the rows at an earlier version. `old_rows` adds the rows that changes replace.
+        `merge` joins the versions that are waiting into one commit. `once` ends when it has caught up.
+        `shard` is a worker's index and the number of workers; it then reads only that worker's keys.
+        """
+        listed = [tables] if isinstance(tables, str | Table) else tables
+        names = [table if isinstance(table, str) else table.name for table in listed]
+        for name, value in (("after", after), ("at", at), ("shard", min(shard))):
+            check_not_negative(name, value)
+        terms = {"consumer": consumer, "after": after, "at": at, "shard": shard}
+        choices = {"old_rows": old_rows, "merge": merge, "once": once}
+        return TableReader(await wait(self._handle.read_tables(names, {**terms, **choices})))
 
     async def streams_with_prefix(self, prefix: str) -> list[Stream]:
         """The streams whose names start with `prefix`, those of tables included."""

@@ -1,0 +1,136 @@
+"""The guide's consumer keeps pgbench's tables in DuckDB, and their sums agree at each of its commits.
+
+Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored.
+"""
+
+import json
+import re
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import duckdb
+
+from interop.drill.programs import install_sdk
+from interop.harness import ROOT, Context, Server, expect, expect_same
+from interop.millrace import Millrace
+from interop.sql.frontend import Frontend, program, write_client
+
+GUIDE = ROOT / "docs/src/guide/copying.md"
+PACKAGE = ROOT / "sdk/python/python"
+SUMS = {"accounts": "abalance", "tellers": "tbalance", "branches": "bbalance", "history": "delta"}
+TABLES = [f"pgbench_{name}" for name in SUMS]
+ACCOUNT_COUNT = 2000
+# Runs before the guide's program, and prints the sums after each commit.
+OBSERVER = f"""
+import os, sys
+sys.path.insert(0, "{PACKAGE}")
+import millrace
+os.chdir(os.path.dirname(__file__))
+checkpoint = millrace.TableReader.checkpoint
+
+def observe(reader, version):
+    sums = (f"(SELECT coalesce(sum({{n}}), 0) FROM pgbench_{{name}})" for name, n in {SUMS}.items())
+    print("commit", version, *duck.sql("SELECT " + ", ".join(sums)).fetchall()[0], flush=True)
+    checkpoint(reader, version)
+
+millrace.TableReader.checkpoint = observe
+"""
+LOAD = f"""BEGIN; TRUNCATE {", ".join(TABLES)};
+INSERT INTO pgbench_branches (bid, bbalance) VALUES (1, 0);
+INSERT INTO pgbench_tellers (tid, bid, tbalance) VALUES {", ".join(f"({n}, 1, 0)" for n in range(1, 11))};
+INSERT INTO pgbench_accounts (aid, bid, abalance)
+    VALUES {", ".join(f"({n}, 1, 0)" for n in range(1, ACCOUNT_COUNT + 1))};
+COMMIT"""
+# A TPC-B transaction, on fewer accounts than pgbench's smallest scale has.
+TRANSFER = f"""\\set aid random(1, {ACCOUNT_COUNT})
+\\set tid random(1, 10)
+\\set delta random(-5000, 5000)
+BEGIN;
+UPDATE pgbench_accounts SET abalance = abalance + :delta WHERE aid = :aid;
+UPDATE pgbench_tellers SET tbalance = tbalance + :delta WHERE tid = :tid;
+UPDATE pgbench_branches SET bbalance = bbalance + :delta WHERE bid = 1;
+INSERT INTO pgbench_history (tid, bid, aid, delta, mtime) VALUES (:tid, 1, :aid, :delta, CURRENT_TIMESTAMP);
+END;
+"""
+REPLACE = """BEGIN; DROP TABLE pgbench_branches;
+CREATE TABLE pgbench_branches (bid bigint PRIMARY KEY, bbalance int, opened date);
+INSERT INTO pgbench_branches VALUES (1, {}, '2026-03-01'); COMMIT"""
+
+
+def check(context: Context) -> str:
+    install_sdk()
+    node = Millrace(context, gateway=False)
+    frontend = Frontend(context, node)
+    directory = context.subdirectory("copy")
+    write_client(directory / "data", node, frontend.identity)
+    (script,) = re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
+    (directory / "copy_tables.py").write_text(OBSERVER + script)
+    program("pgbench", "-i", "-Idtp", frontend.url)
+    execute(frontend, LOAD)
+    copy = Server(context, directory / "copy.log", sys.executable, directory / "copy_tables.py")
+
+    def restore() -> None:
+        backup = context.subdirectory("backup")
+        node.cli("backup", backup)
+        transfer(frontend)
+        if not copy.killed:
+            catch_up(copy, node)
+        node.restore(backup)
+        frontend.reconnect()
+
+    events: list[Callable[[], object]] = [
+        lambda: [node.cli("stream", "compact", table, "--yes") for table in TABLES],
+        lambda: execute(frontend, LOAD),
+        lambda: execute(frontend, f"ALTER TABLE pgbench_tellers ADD COLUMN c{len(commits(copy))} int"),
+        lambda: execute(frontend, REPLACE.format(execute(frontend, "SELECT bbalance FROM pgbench_branches"))),
+        restore,
+    ]
+    for is_stopped in (False, True):
+        for event in events:
+            transfer(frontend)
+            if is_stopped:
+                copy.kill()
+            event()
+            transfer(frontend)
+            if is_stopped:
+                copy.start()
+            catch_up(copy, node)
+            copy.kill()
+            compare(frontend, directory / "copy.duckdb")
+            copy.start()
+    return f"the sums agree in {len(commits(copy))} commits, and the rows after {2 * len(events)} events"
+
+
+def execute(frontend: Frontend, sql: str) -> object:
+    """Returns the first value of a query."""
+    with frontend.connect() as session:
+        result = session.execute(sql.encode())
+        return result.fetchall()[0][0] if result.description else None
+
+
+def transfer(frontend: Frontend) -> None:
+    program("pgbench", "-n", "-c2", "-t25", "--random-seed=rand", "-f-", frontend.url, stdin=TRANSFER)
+
+
+def catch_up(copy: Server, node: Millrace) -> None:
+    pulled = node.cli("pull", "pgbench_branches", "-o", "json").splitlines()[-1]
+    version = json.loads(pulled)["version"]
+    copy.wait_until("the last commit", lambda: max(commits(copy), default=0) >= version)
+
+
+def commits(copy: Server) -> list[int]:
+    """The versions of its commits."""
+    lines = [line.split()[1:] for line in re.findall(r"^commit .*\n", copy.log.read_text(), re.MULTILINE)]
+    for version, *sums in lines:
+        expect(len(set(sums)) == 1, f"the commit of v{version} has the sums {sums}")
+    return [int(version) for version, *_ in lines]
+
+
+def compare(frontend: Frontend, file: Path) -> None:
+    with frontend.connect() as session, duckdb.connect(file) as duck:
+        for table in TABLES:
+            source = session.execute(f"SELECT * FROM {table}".encode())
+            copied = duck.sql(f"SELECT COLUMNS(lambda name: name <> '_rowid') FROM {table}")
+            expect_same(f"columns of {table}", copied.columns, [of.name for of in source.description or []])
+            expect_same(table, sorted(copied.fetchall(), key=str), sorted(source.fetchall(), key=str))
