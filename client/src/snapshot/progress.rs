@@ -83,6 +83,7 @@ impl Progress {
             return Ok(());
         }
         let space = self.refresh(pass, state).await?;
+        self.trim(pass).await?;
         let (last, trim_through) = (&self.snapshot, pass.settings.trim_through);
         let is_large = self.is_large(pass, state);
         let is_urgent = is_large && space.is_urgent(state, last);
@@ -90,7 +91,7 @@ impl Progress {
         self.is_full = is_urgent && !self.running.map_or(space, |of| of.space).fits(state, last);
         let is_wanted = if is_urgent || space.is_log_full {
             // A further snapshot frees nothing until the last one's trim, but may let puts continue.
-            let may_begin = last.through <= trim_through
+            let may_begin = (last.through <= trim_through && !self.history.is_held)
                 || self.is_due(pass, state)
                 || (self.is_full && bytes_from(state, last.end_offset) > last.bytes);
             is_large
@@ -100,7 +101,6 @@ impl Progress {
             self.is_due(pass, state)
         };
         let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, last);
-        self.trim(pass).await?;
         if is_wanted {
             let drops_tombstones = self.drops_tombstones(pass);
             let attempt =
@@ -201,7 +201,9 @@ impl Progress {
         let last = &self.snapshot;
         let dirty_bytes_max = dirty_bytes_max(last, pass.settings.trim_through);
         bytes_from(state, last.end_offset) > pass.dirty_bytes_min.max(dirty_bytes_max)
-            || (last.through < self.overdue && last.end_offset < state.next_offset)
+            || (last.through < self.overdue
+                && last.end_offset < state.next_offset
+                && !self.history.is_held)
     }
 
     /// Until its snapshot is known, a trimmed table may have any size.

@@ -125,6 +125,14 @@ fn a_fetch_continues_in_a_newer_snapshot() {
     node.cli(&["cursor", "create", "t", "engine", "--newest"]);
     wire.produce("t", batch(&[Record::put("a", "2")], None)).unwrap();
     node.cli(&["stream", "compact", "t"]);
+    // Release 0.4.0 frees the old snapshot in spite of the cursor.
+    run(async {
+        let client = node.client().await;
+        let (session, table) = (client.handle(), client.find_stream("t").await.unwrap().unwrap());
+        let latest = client::snapshot::Snapshot::latest(session, table).await.unwrap().unwrap();
+        let (store, before) = latest.position().unwrap();
+        session.trim_up_to(store, before).await.unwrap();
+    });
     assert_eq!(wire.read_all("t"), [(1, Record::put("a", "2"))]);
 }
 
