@@ -1538,8 +1538,7 @@ type PullRequest struct {
 	KeyPrefix []byte `protobuf:"bytes,12,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
 	// Sets `schemas` and `unfinished` even if no stream has a schema when the pull begins.
 	Annotate bool `protobuf:"varint,13,opt,name=annotate,proto3" json:"annotate,omitempty"`
-	// Begins with the rows that each table has at the start, in `partial` responses. The consumer's cursors on
-	// tables move back until it advances them.
+	// Begins with the rows that each table has at the start, in `partial` responses.
 	WithRows      bool `protobuf:"varint,14,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,6 +1,5 @@
 package millrace.flink;
 
-import java.util.Optional;
 import millrace.client.Client;
 import millrace.v1.DescribeStreamResponse;
 import millrace.v1.Schema;
@@ -15,24 +14,35 @@ record BoundTable(String name, long id) {
     static DescribeStreamResponse open(
             Client client, Configuration options, String name, Schema schema, long plannedId) {
         var found = Lookups.describe(client, name);
-        // It also fails for a table that another client has created meanwhile without a schema.
-        if (plannedId == UNKNOWN_ID && (found.isEmpty() ? !hasCommitted(client, options) : !isTyped(found))) {
-            client.createTyped(name, schema);
-            found = Lookups.describe(client, name);
+        boolean isPlanned = found.map(table -> plannedId == UNKNOWN_ID || idOf(table) == plannedId)
+                .orElseGet(() -> plannedId == UNKNOWN_ID && !hasCommitted(client, options));
+        if (!isPlanned) {
+            throw deleted(name);
         }
-        return found.filter(table -> plannedId == UNKNOWN_ID || table.getStream().getId() == plannedId)
-                .orElseThrow(() -> deleted(name));
+        if (found.filter(table -> hasColumns(table.getSchema(), schema)).isPresent()) {
+            return found.get();
+        }
+        // For a table that exists, it checks that the sink's rows fit.
+        long id = client.createTyped(name, schema).getId();
+        if (found.filter(table -> idOf(table) != id).isPresent()) {
+            throw deleted(name);
+        }
+        return client.describeStream(name);
     }
 
     void check(Client client) {
-        if (Lookups.describe(client, name).filter(table -> table.getStream().getId() == id).isEmpty()) {
+        if (Lookups.describe(client, name).filter(table -> idOf(table) == id).isEmpty()) {
             throw deleted(name);
         }
     }
 
-    private static boolean isTyped(Optional<DescribeStreamResponse> found) {
-        return found.filter(table -> table.getStream().getIsTable() && table.getSchema().getIsTyped())
-                .isPresent();
+    private static long idOf(DescribeStreamResponse table) {
+        return table.getStream().getId();
+    }
+
+    private static boolean hasColumns(Schema found, Schema wanted) {
+        return found.getIsTyped() && found.getColumnsList().equals(wanted.getColumnsList())
+                && found.getKeyList().equals(wanted.getKeyList());
     }
 
     private static SuppressRestartsException deleted(String name) {

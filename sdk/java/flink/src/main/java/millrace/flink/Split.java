@@ -90,6 +90,7 @@ final class Split {
         var request = start.request().toBuilder().setResumeToken(emitted.response().getResumeToken());
         // The consumer's cursors keep the snapshot that a restore continues in.
         request.setConsumer(isInSnapshot() ? scan.options().get(CONSUMER, "") : "");
+        request.setWithRows(request.getWithRows() && isInSnapshot());
         var position = new Position(request.build(), version(), watermarkMs, emitted.streams());
         if (cursors != null) {
             cursors.checkpointTaken(checkpoint, position, firstVersion);
