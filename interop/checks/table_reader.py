@@ -1,6 +1,7 @@
 """The guide's consumer keeps pgbench's tables in DuckDB, and their sums agree at each of its commits.
 
-Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored.
+Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored. Then it copies a
+captured table through changes of its key and columns.
 """
 
 import json
@@ -10,23 +11,27 @@ from collections.abc import Callable
 from pathlib import Path
 
 import duckdb
+import psycopg
 
 from interop.drill.programs import install_sdk
-from interop.harness import ROOT, Context, Server, expect, expect_same
+from interop.engines.postgres import Postgres
+from interop.harness import ROOT, Context, Server, expect, expect_same, run
 from interop.millrace import Millrace
-from interop.sql.frontend import Frontend, program, write_client
+from interop.sql.frontend import Frontend, program, url_of, write_client
 
 GUIDE = ROOT / "docs/src/guide/copying.md"
 PACKAGE = ROOT / "sdk/python/python"
 SUMS = {"accounts": "abalance", "tellers": "tbalance", "branches": "bbalance", "history": "delta"}
 TABLES = [f"pgbench_{name}" for name in SUMS]
 ACCOUNT_COUNT = 2000
-# Runs before the guide's program, and prints the sums after each commit.
-OBSERVER = f"""
+PRELUDE = f"""
 import os, sys
 sys.path.insert(0, "{PACKAGE}")
 import millrace
 os.chdir(os.path.dirname(__file__))
+"""
+# Prints the sums after each commit.
+OBSERVER = f"""
 checkpoint = millrace.TableReader.checkpoint
 
 def observe(reader, version):
@@ -56,6 +61,14 @@ END;
 REPLACE = """BEGIN; DROP TABLE pgbench_branches;
 CREATE TABLE pgbench_branches (bid bigint PRIMARY KEY, bbalance int, opened date);
 INSERT INTO pgbench_branches VALUES (1, {}, '2026-03-01'); COMMIT"""
+SOURCE_CHANGES = (
+    "CREATE TABLE items (id int PRIMARY KEY, b int NOT NULL, n text); "
+    "INSERT INTO items SELECT n, n % 3, n FROM generate_series(1, 9) n",
+    "ALTER TABLE items DROP CONSTRAINT items_pkey, ADD PRIMARY KEY (id, b); DELETE FROM items WHERE id = 1",
+    "ALTER TABLE items ALTER n TYPE int USING n::int + 1; UPDATE items SET n = 0 WHERE id = 2",
+    "ALTER TABLE items ADD note text; UPDATE items SET note = 'x' WHERE id = 3",
+    "ALTER TABLE items DROP n; DELETE FROM items WHERE id = 4",
+)
 
 
 def check(context: Context) -> str:
@@ -64,8 +77,7 @@ def check(context: Context) -> str:
     frontend = Frontend(context, node)
     directory = context.subdirectory("copy")
     write_client(directory / "data", node, frontend.identity)
-    (script,) = re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
-    (directory / "copy_tables.py").write_text(OBSERVER + script)
+    (directory / "copy_tables.py").write_text(PRELUDE + OBSERVER + guide_program())
     program("pgbench", "-i", "-Idtp", frontend.url)
     execute(frontend, LOAD)
     copy = Server(context, directory / "copy.log", sys.executable, directory / "copy_tables.py")
@@ -99,7 +111,29 @@ def check(context: Context) -> str:
             copy.kill()
             compare(frontend, directory / "copy.duckdb")
             copy.start()
-    return f"the sums agree in {len(commits(copy))} commits, and the rows after {2 * len(events)} events"
+    copy.kill()
+    copy_captured(context, node, frontend)
+    event_count = 2 * len(events) + len(SOURCE_CHANGES)
+    return f"the sums agree in {len(commits(copy))} commits, and the rows after {event_count} events"
+
+
+def copy_captured(context: Context, node: Millrace, frontend: Frontend) -> None:
+    source, directory = Postgres(context), context.subdirectory("captured")
+    write_client(directory / "data", node, frontend.identity)
+    script = re.sub("(?m)^tables = .*", 'tables = ["public.items"]', guide_program())
+    script = script.replace('consumer="duckdb"', 'consumer="captured", once=True, old_rows=True')
+    (directory / "copy_tables.py").write_text(PRELUDE + script)
+    for change in SOURCE_CHANGES:
+        source.sql(change)
+        node.cli("ingest", "postgres", source.url, "--password-file", source.password_file, "--typed", "--once")
+        run(sys.executable, directory / "copy_tables.py")
+        with psycopg.connect(url_of(source)) as session, duckdb.connect(directory / "copy.duckdb") as duck:
+            wanted = session.execute("SELECT * FROM items").fetchall()
+            expect_same(change, sorted(duck.sql('FROM "public.items"').fetchall()), sorted(wanted))
+
+
+def guide_program() -> str:
+    return "".join(re.findall(r"^```python\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL))
 
 
 def execute(frontend: Frontend, sql: str) -> object:

@@ -269,7 +269,7 @@ impl Database {
         self.0.call(|db| async move {
             let names = Vec::from_iter(names.iter().map(String::as_str));
             let reader = db.read_tables(&names, terms.into()).await?;
-            Ok(TableReader(connection.exclusive("reader", reader)))
+            Ok(TableReader::new(&connection, reader))
         })
     }
 

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 
 use crate::call::Call;
-use crate::connection::Exclusive;
+use crate::connection::{Connection, Exclusive, Handle};
 use crate::consume::{SchemaFields, Taken, schema_fields, within};
 use crate::convert::{Result, Timeout};
 use crate::rows::{Part, Rows};
@@ -16,7 +16,7 @@ use crate::rows::{Part, Rows};
 type EventFields = (&'static str, String, u64, Option<SchemaFields>, Vec<Rows>);
 
 #[pyclass(frozen, module = "millrace._native")]
-pub(crate) struct TableReader(pub(crate) Exclusive<sdk::TableReader>);
+pub(crate) struct TableReader(Exclusive<sdk::TableReader>, Handle<sdk::TableCheckpointer>);
 
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
@@ -40,11 +40,18 @@ impl TableReader {
     }
 
     fn checkpoint(&self, version: u64) -> Result<Call> {
-        self.0.call(move |reader| async move { Ok(reader.checkpoint(Version(version)).await?) })
+        self.1.call(|cursors| async move { Ok(cursors.checkpoint(Version(version)).await?) })
     }
 
     fn close(&self) {
         self.0.close();
+    }
+}
+
+impl TableReader {
+    pub(crate) fn new(connection: &Arc<Connection>, reader: sdk::TableReader) -> Self {
+        let checkpointer = connection.handle(reader.checkpointer());
+        Self(connection.exclusive("reader", reader), checkpointer)
     }
 }
 

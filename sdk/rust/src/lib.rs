@@ -58,7 +58,7 @@ pub use consume::{
     SubscribeOptions, Subscription, Update,
 };
 #[cfg(feature = "connect")]
-pub use consume::{RowChange, TableEvent, TableReader, TableReaderOptions};
+pub use consume::{RowChange, TableCheckpointer, TableEvent, TableReader, TableReaderOptions};
 #[doc(hidden)]
 pub use database::Clock;
 pub use database::{Database, Limits};

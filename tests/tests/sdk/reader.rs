@@ -224,9 +224,48 @@ fn what_would_give_wrong_rows_is_refused() {
         }
         assert_eq!(code(db.find("missing").await), Code::UnknownStream);
 
+        put(&db, &db.table("a").await.unwrap(), "k", "w").await;
         db.typed_table("later", &"k int primary key".parse().unwrap()).await.unwrap();
-        let mut reader = db.read_tables(&["a", "later"], resuming).await.unwrap();
-        assert_eq!(next_commit(&mut reader).await.0, "reset later(k)");
+        db.table("untyped").await.unwrap();
+        let mut reader = db.read_tables(&["a", "later", "untyped"], resuming).await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "a k=w; reset later(k); reset untyped");
+    });
+}
+
+#[test]
+fn a_table_that_is_replaced_before_its_old_rows_are_read_is_reset() {
+    with_node(async |node, db| {
+        let (table, other) = (db.table("t").await.unwrap(), db.table("u").await.unwrap());
+        let after = db.latest_version().await.unwrap();
+        put(&db, &other, "first", "1").await;
+        put(&db, &table, "old", "1").await;
+        let options = Options::new().consumer("c").after(after).old_rows();
+        let mut reader = db.read_tables(&["t", "u"], options).await.unwrap();
+        assert_eq!(next_commit(&mut reader).await.0, "u first=1");
+        node.cli(&["stream", "delete", "t", "--force", "--yes"]);
+        put(&db, &db.table("t").await.unwrap(), "new", "2").await;
+        assert_eq!(next_commit(&mut reader).await.0, "reset t; t new=2");
+    });
+}
+
+#[test]
+fn the_rows_at_each_version_are_found_among_many_snapshots() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        let mut versions = Vec::new();
+        db.mark_applied("c", &[table.stream()], Version::ZERO).await.unwrap();
+        for round in 0..40 {
+            put(&db, &table, "k", &round.to_string()).await;
+            versions.push(db.latest_version().await.unwrap());
+            client.compact_stream(table.stream().id()).await.unwrap();
+        }
+        for (round, version) in versions.into_iter().enumerate().step_by(3) {
+            db.mark_applied("c", &[table.stream()], version).await.unwrap();
+            client.compact_stream(table.stream().id()).await.unwrap();
+            assert_eq!(db.offsets(table.stream()).await.unwrap().start.0, round as u64 + 1);
+            let mut reader = db.read_tables(&["t"], Options::new().at(version)).await.unwrap();
+            assert_eq!(next_commit(&mut reader).await, (format!("reset t; t k={round}"), version));
+        }
     });
 }
 

@@ -26,7 +26,7 @@ class Reset:
 
 @dataclass(frozen=True)
 class Alter:
-    """The table keeps its rows, and has other columns."""
+    """The table keeps its rows, and has more columns or wider types."""
 
     table: str
     columns: Rows
@@ -35,7 +35,7 @@ class Alter:
 
 
 class RowChange(NamedTuple):
-    """What has become of one key. `row` is None if it is deleted."""
+    """The change of one key's row. `row` is None if it is deleted."""
 
     key: tuple[Any, ...]
     row: dict[str, Any] | None

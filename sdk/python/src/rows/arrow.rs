@@ -17,7 +17,7 @@ use millrace_client::{Column, DataType};
 use super::cells::{Cell, Cells, from_hex, unfit};
 use crate::convert::Result;
 
-/// Those of one column.
+/// The cells of one column.
 struct Values<'a, 'b> {
     column: &'b Column,
     cells: Vec<Cell<'a>>,

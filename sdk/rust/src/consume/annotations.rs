@@ -63,8 +63,8 @@ impl Annotations {
     }
 
     /// Those that no batch has reported.
-    pub(super) fn schemas(&self) -> Vec<(StreamId, Arc<Schema>)> {
-        Vec::from_iter(self.schemas.clone())
+    pub(super) fn schemas(&self) -> BTreeMap<StreamId, Arc<Schema>> {
+        self.schemas.clone()
     }
 
     pub(super) fn is_unfinished(&self) -> bool {

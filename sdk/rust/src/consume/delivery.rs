@@ -49,7 +49,7 @@ pub(super) struct Delivery {
 
 impl Delivery {
     /// Delivers the versions after `after`. With a prefix or annotations, `positions` includes the catalog.
-    /// Without cursors, it [holds](Hold) its tables through `end_of_scan`.
+    /// It [holds](Hold) its tables through `end_of_scan`.
     pub(super) fn new(
         cursors: Cursors,
         streams: &[&crate::Stream],
@@ -60,10 +60,8 @@ impl Delivery {
         let follower = Follower::new(&cursors.db, streams, &positions);
         let tables = BTreeSet::from_iter(streams.iter().filter(|of| of.is_table()).map(|of| of.id));
         let starts = tables.iter().map(|id| (*id, positions.starts[id]));
-        let hold = cursors
-            .name()
-            .is_empty()
-            .then(|| Hold::new(&cursors.db, starts.collect(), end_of_scan));
+        let hold =
+            (after < end_of_scan).then(|| Hold::new(&cursors.db, starts.collect(), end_of_scan));
         Self {
             follower: follower.with_deletions(cursors.on_deletion),
             cursors,

@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use common::retention::Expiry;
+use common::retention::{CURSORS_OF_STREAM_MAX, Expiry};
 
 use super::cursors::Cursors;
 use super::follower::Starts;
@@ -14,6 +14,8 @@ use crate::{Database, Result, Version, lock};
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The cursors of a scan that is abandoned, or paused for so long, are dropped.
 const LEASE_MS: u64 = 300_000;
+/// Scans leave the other half to consumers.
+const CURSORS_OF_TABLE_MAX: usize = CURSORS_OF_STREAM_MAX / 2;
 
 pub(super) struct Hold {
     db: Database,
@@ -55,6 +57,13 @@ impl Hold {
                 self.cursors.insert(cursors)
             }
         };
+        let stored = cursors.stored().await?;
+        if stored
+            .values()
+            .any(|of| of.position.is_none() && of.cursor_count >= CURSORS_OF_TABLE_MAX)
+        {
+            return Ok(());
+        }
         cursors.open_each(&[], |table, _| (position.max(self.starts[&table]), None)).await.map(drop)
     }
 

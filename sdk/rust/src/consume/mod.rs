@@ -14,14 +14,14 @@ mod page;
 mod positions;
 mod prefix;
 mod pull;
+#[cfg(feature = "connect")]
+mod reader;
 mod reset;
 mod rewind;
 mod service;
 mod snapshots;
 mod subscribe;
 mod subscription;
-#[cfg(feature = "connect")]
-mod tables;
 pub(crate) mod topics;
 
 use std::sync::Arc;
@@ -30,11 +30,11 @@ pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
 pub use page::{Page, ReadOptions};
 pub use pull::{Pull, PullOptions};
+#[cfg(feature = "connect")]
+pub use reader::{RowChange, TableCheckpointer, TableEvent, TableReader, TableReaderOptions};
 pub use service::Service;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
-#[cfg(feature = "connect")]
-pub use tables::{RowChange, TableEvent, TableReader, TableReaderOptions};
 
 use crate::{Delivered, Schema, StreamId, Version, WallTime};
 

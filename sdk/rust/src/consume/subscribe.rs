@@ -13,7 +13,7 @@ use super::annotations::Annotations;
 use super::cursors::{Cursors, Stored};
 use super::deleted::{check_deleted, check_replaced, has_loss};
 use super::delivery::Delivery;
-use super::follower::resolve;
+use super::follower::{Starts, resolve};
 use super::oldest::{self, Oldest};
 use super::positions::{Positions, SnapshotCursor};
 use super::prefix::{self, Progress};
@@ -62,11 +62,19 @@ pub(super) struct Opened {
     pub(super) after: Version,
     pub(super) whole_after: Version,
     pub(super) begins_unfinished: bool,
-    /// With annotations, those at `after`.
-    pub(super) schemas: Vec<(StreamId, Arc<Schema>)>,
+    pub(super) origin: Origin,
     pub(super) reset: Reset,
     /// See [`Positions::numbers`].
     numbers: Vec<u64>,
+}
+
+/// What the consumer of an annotated subscription without a prefix has before the first batch.
+#[derive(Debug, Default)]
+#[cfg_attr(not(feature = "connect"), expect(dead_code))]
+pub(super) struct Origin {
+    /// As of the earliest checkpoint.
+    pub(super) schemas: BTreeMap<StreamId, Arc<Schema>>,
+    pub(super) checkpoints: Starts,
 }
 
 impl Database {
@@ -211,7 +219,7 @@ impl Database {
         }
         positions.skip_through(given);
         if options.with_rows && opener != Opener::Itself {
-            Box::pin(rewind_tables(&cursors, &all, &mut positions)).await?;
+            Box::pin(rewind_tables(self, &all, &mut positions)).await?;
         }
         let checkpoints = positions.checkpoints();
         reset.add_unread(options.on_reset, &all, |id| {
@@ -228,7 +236,7 @@ impl Database {
         let has_tables = all.iter().any(|stream| stream.is_table());
         let joined = listed_at.or((options.annotates || has_tables).then_some(latest));
         positions.starts.extend(joined.map(|version| (StreamId::CATALOG, version)));
-        let after = checkpoints.into_values().chain(joined).min().unwrap_or(given);
+        let after = checkpoints.values().copied().chain(joined).min().unwrap_or(given);
         let mut annotations = None;
         if let Some(joined) = joined.filter(|_| options.annotates) {
             // Only the listing's handles are known to be current.
@@ -237,9 +245,17 @@ impl Database {
             annotations = Some(Box::pin(Annotations::open(self, described, after, joined)).await?);
         }
         let begins_unfinished = annotations.as_ref().is_some_and(Annotations::is_unfinished);
-        let schemas = annotations.as_ref().map(Annotations::schemas).unwrap_or_default();
+        let origin = annotations.as_ref().filter(|_| prefix.is_none());
+        let origin =
+            origin.map(|of| Origin { schemas: of.schemas(), checkpoints }).unwrap_or_default();
         let prefix = prefix.clone().map(|prefix| (prefix, listed));
-        let end_of_scan = listed_at.unwrap_or(latest).max(whole_after);
+        let end_of_scan = match consumer {
+            _ if options.refusal_of_new.is_some() => Version::ZERO,
+            // The cursors may be at a newer snapshot than the one that it reads.
+            _ if options.with_rows => whole_after,
+            None => listed_at.unwrap_or(latest).max(whole_after),
+            Some(_) => Version::ZERO,
+        };
         let batches =
             Delivery::new(cursors.clone(), &all, positions, annotations, (after, end_of_scan))
                 .into_subscription(checkpoint, reset.deletions.clone(), prefix, options.watermarks);
@@ -255,7 +271,7 @@ impl Database {
             after,
             whole_after,
             begins_unfinished,
-            schemas,
+            origin,
             reset,
             numbers,
         })
@@ -310,8 +326,8 @@ impl SubscribeOptions {
     }
 
     /// Begins with the rows that each table has at the start, for a consumer that has lost them. They come
-    /// in [partial](crate::Batch::may_be_partial) batches, and the tables' cursors move back until a
-    /// checkpoint. A cursor retains those rows; without one, it may fail with [`Code::Trimmed`].
+    /// in [partial](crate::Batch::may_be_partial) batches, whose checkpoints move no cursor back. A cursor
+    /// retains those rows; without one, it may fail with [`Code::Trimmed`].
     pub fn with_rows(self) -> Self {
         Self { with_rows: true, ..self }
     }

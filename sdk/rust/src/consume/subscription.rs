@@ -11,9 +11,9 @@ use super::cursors::Cursors;
 use super::deleted::forget_replaced;
 use super::prefix::covering_positions;
 use super::reset::is_reset_due;
-use super::subscribe::Opened;
+use super::subscribe::{Opened, Origin};
 use super::{Batch, Pull};
-use crate::{Code, Database, Error, Result, Schema, Stream, StreamId, Version, lock};
+use crate::{Code, Database, Error, Result, Stream, StreamId, Version, lock};
 
 /// A `futures::Stream` of whole versions that resumes after its last checkpoint. It ends only after an error.
 ///
@@ -26,9 +26,8 @@ pub struct Subscription {
     streams: Vec<Stream>,
     whole_after: Version,
     begins_unfinished: bool,
-    /// With annotations, those before its first batch.
     #[cfg_attr(not(feature = "connect"), expect(dead_code))]
-    pub(super) first_schemas: Vec<(StreamId, Arc<Schema>)>,
+    pub(super) origin: Origin,
 }
 
 /// Checkpoints a [`Subscription`] from another task, or after a stream combinator has taken it.
@@ -224,10 +223,10 @@ impl Subscription {
 
     pub(super) fn new(opened: Opened) -> Self {
         let Opened {
-            cursors, streams, pull, after, whole_after, begins_unfinished, schemas, ..
+            cursors, streams, pull, after, whole_after, begins_unfinished, origin, ..
         } = opened;
         let checkpointer = Checkpointer(Arc::new(Delivered { cursors, through: after }.into()));
-        Self { pull, checkpointer, streams, whole_after, begins_unfinished, first_schemas: schemas }
+        Self { pull, checkpointer, streams, whole_after, begins_unfinished, origin }
     }
 
     /// Delivers the batches that `wrap` makes of its own.

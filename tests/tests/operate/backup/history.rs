@@ -15,7 +15,9 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, OffsetForLeaderEpochRequest};
-use millrace_client::{Config, Database, Offset, PullOptions, Retention, RunOptions, Start, Table};
+use millrace_client::{
+    Config, Database, Offset, PullOptions, Retention, RunOptions, Start, SubscribeOptions, Table,
+};
 use tests::{HANG, Node, copy, millrace, run, wait_until};
 
 use super::disaster::committed_offset;
@@ -217,6 +219,35 @@ fn a_transaction_that_outlives_a_restore_does_not_mix_the_histories() {
         assert_eq!(attempts.begin().await.unwrap().get(&first, "k").await.unwrap(), None);
         let of_lost_table = db.run(async |tx| tx.get(&newer, "k").await).await;
         assert_eq!(of_lost_table.unwrap_err().code(), Code::UnknownStream);
+    });
+}
+
+#[test]
+fn a_subscription_inside_a_lost_snapshot_starts_over() {
+    let scratch = Scratch::new();
+    let mut node = scratch.start("node", &[]);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let (table, large) = (db.table("t").await.unwrap(), "x".repeat(200_000));
+        for key in ["kept", "1", "2", "3", "4", "5", "6"] {
+            db.run(async |tx| tx.put(&table, key, &large)).await.unwrap();
+        }
+        scratch.back_up(&node);
+        // The snapshot then lacks the first version of this key.
+        db.run(async |tx| tx.put(&table, "kept", "lost")).await.unwrap();
+        node.cli(&["stream", "compact", "t"]);
+        let options = SubscribeOptions::new().deliver_resets();
+        let mut subscription = db.subscribe_with("c", &[table.stream()], options).await.unwrap();
+        while subscription.next_batch().await.unwrap().records.is_empty() {}
+
+        restore_in_place(&scratch, &mut node);
+        let mut keys = Vec::new();
+        while keys.last().is_none_or(|last| last != "6") {
+            let batch = subscription.next_batch().await.unwrap();
+            keys.retain(|_| batch.reset.is_empty());
+            keys.extend(batch.records.into_iter().map(|found| found.record.key));
+        }
+        assert_eq!(keys, ["kept", "1", "2", "3", "4", "5", "6"]);
     });
 }
 

@@ -231,7 +231,7 @@ class Database(Runner, Closing):
         `consumer` resumes after its last checkpoint, and follows tables through replacements and restores.
         `after` resumes after a commit that you have stored with the rows; after 0, all rows come first.
         `at` begins with the rows at an earlier version. `old_rows` adds the rows that changes replace.
-        `merge` joins the versions that are waiting into one commit. `once` ends when it has caught up.
+        `merge` joins the pending versions into one commit. `once` ends when it has caught up.
         `shard` is a worker's index and the number of workers; it then reads only that worker's keys.
         """
         listed = [tables] if isinstance(tables, str | Table) else tables

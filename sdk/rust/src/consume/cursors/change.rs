@@ -41,7 +41,7 @@ pub(in crate::consume) struct Stored {
     cursor: Option<Cursor>,
     inherited: Option<Cursor>,
     /// Of all consumers.
-    cursor_count: usize,
+    pub(in crate::consume) cursor_count: usize,
 }
 
 /// A stream's cursors after a commit.

@@ -34,6 +34,8 @@ struct Told {
     tables: BTreeMap<StreamId, String>,
     next: Option<Batch>,
     whole_from: Version,
+    /// The end of the partial batches that it has got, also from before it was opened again.
+    whole_after: Version,
     commit_time: WallTime,
 }
 
@@ -83,7 +85,11 @@ impl Resumer {
     /// CREATE may be two commits.
     async fn open_again(&mut self, cursors: &Cursors) -> Result<(Opened, Version)> {
         let db = &cursors.db;
+        // Partial batches lack the rows that change before their end, so they count only with it.
+        let end = self.told.whole_after;
+        let is_end_lost = OnReset::Deliver.lost_position(db, end).await?.is_some();
         let options = self.options.clone().start(match self.checkpointer.delivered() {
+            _ if is_end_lost => Start::After(end),
             Version::ZERO => Start::Oldest,
             delivered => Start::After(delivered),
         });
@@ -148,6 +154,8 @@ impl Told {
         self.streams = opened.streams.iter().map(Stream::id).collect();
         self.tables = tables;
         self.whole_from = opened.reset.whole_from();
+        let earlier = if opened.reset.is_restore { Version::ZERO } else { self.whole_after };
+        self.whole_after = opened.whole_after.max(earlier);
     }
 
     /// The batch has a reset for each table that it creates.

@@ -59,7 +59,7 @@ impl TableReaderOptions {
         Self { has_old_rows: true, ..self }
     }
 
-    /// Joins the versions that are waiting into one commit, with only each key's last change.
+    /// Joins the pending versions into one commit, with only each key's last change.
     pub fn merge(self) -> Self {
         Self { merges: true, ..self }
     }
@@ -88,13 +88,9 @@ impl TableReaderOptions {
         Ok(())
     }
 
-    /// The version whose rows the caller has, unless its cursors say that.
-    pub(super) fn start(&self) -> Option<Version> {
-        self.after.or(self.consumer.is_none().then_some(Version::ZERO))
-    }
-
+    /// Whether it begins with all rows, whatever a cursor says.
     pub(super) fn starts_empty(&self) -> bool {
-        self.start() == Some(Version::ZERO)
+        self.after.map_or(self.consumer.is_none(), |after| after == Version::ZERO)
     }
 
     pub(super) fn for_subscription(&self) -> SubscribeOptions {

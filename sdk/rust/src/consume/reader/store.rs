@@ -14,7 +14,7 @@ const CACHE_BYTES: usize = 64 << 20;
 #[derive(Default)]
 pub(super) struct Store(Option<(WriteTransaction, redb::Database)>);
 
-/// Those of one table.
+/// The rows of one table.
 pub(super) struct Rows<'a>(redb::Table<'a, &'static [u8], &'static [u8]>);
 
 #[derive(Debug)]

@@ -1,9 +1,10 @@
 //! Reads tables as their rows at one version, and then whole transactions.
 
-mod fold;
+mod commits;
 mod options;
 mod store;
 mod table;
+mod tables;
 
 use core::fmt;
 use std::collections::BTreeSet;
@@ -12,18 +13,28 @@ use std::sync::{Arc, Mutex};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
-use self::fold::{Commits, Fold};
+use self::commits::{Commits, Committer};
 pub use self::options::TableReaderOptions;
+use self::tables::Tables;
 use super::cursors::Cursors;
+use super::prefix::last_cursors;
 use crate::catalog::Effect;
-use crate::{Bytes, Checkpointer, Code, Database, Error, Result, Schema, Stream, Version, lock};
+use crate::{
+    Bytes, Checkpointer, Code, Database, Error, Result, Schema, Stream, StreamId, Version, lock,
+};
 
 /// The events that keep a copy of some tables. See [`Database::read_tables`].
 pub struct TableReader {
     /// The mutex only makes it `Sync`.
     events: Mutex<BoxStream<'static, Result<TableEvent>>>,
+    checkpointer: TableCheckpointer,
+}
+
+/// Checkpoints a [`TableReader`] from another task.
+#[derive(Clone, Debug)]
+pub struct TableCheckpointer {
     /// `None` without a consumer.
-    checkpointer: Option<Checkpointer>,
+    subscription: Option<Checkpointer>,
     commits: Arc<Mutex<Commits>>,
 }
 
@@ -39,7 +50,7 @@ pub enum TableEvent {
         /// Its columns and key.
         schema: Option<Arc<Schema>>,
     },
-    /// The table keeps its rows, and has other columns.
+    /// The table keeps its rows, and has more columns or wider types.
     #[non_exhaustive]
     Alter {
         /// Its name.
@@ -52,7 +63,7 @@ pub enum TableEvent {
     Changes {
         /// Its name.
         table: Arc<str>,
-        /// That of its last reset or alteration.
+        /// The schema of its last reset or alteration.
         schema: Option<Arc<Schema>>,
         /// They have distinct keys, so their order does not matter.
         changes: Vec<RowChange>,
@@ -61,7 +72,7 @@ pub enum TableEvent {
     Commit(Version),
 }
 
-/// What has become of one key.
+/// The change of one key's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RowChange {
@@ -104,46 +115,52 @@ impl Database {
         }
         let (listed, subscribing) = (Vec::from_iter(&tables), options.for_subscription());
         let latest = self.latest_version().await?;
+        let new = self.find_new(&tables, &options, latest).await?;
         let subscription = match &options.consumer {
-            Some(consumer) => {
-                if let Some(after) = options.after.filter(|of| *of > Version::ZERO) {
-                    self.check_none_added(consumer, &tables, (after, latest)).await?;
-                }
-                self.subscribe_with(consumer, &listed, subscribing).await?
-            }
+            Some(consumer) => self.subscribe_with(consumer, &listed, subscribing).await?,
             None => self.subscribe_read_only(None, &listed, subscribing).await?.0,
         };
-        let checkpointer = options.consumer.is_some().then(|| subscription.checkpointer());
-        let fold = Box::new(Fold::new(self, subscription, options, latest));
-        let commits = fold.commits();
-        let events = stream::try_unfold(fold, |mut fold| async move {
-            Ok(fold.next().await?.map(|event| (event, fold)))
+        let of_subscription = options.consumer.is_some().then(|| subscription.checkpointer());
+        let tables = Tables::new(self, &subscription, &new, &options);
+        let committer = Box::new(Committer::new(self, (subscription, tables), options, latest));
+        let commits = Arc::clone(&committer.commits);
+        let events = stream::try_unfold(committer, |mut committer| async move {
+            Ok(committer.next().await?.map(|event| (event, committer)))
         });
-        Ok(TableReader { events: events.fuse().boxed().into(), checkpointer, commits })
+        let checkpointer = TableCheckpointer { subscription: of_subscription, commits };
+        Ok(TableReader { events: events.fuse().boxed().into(), checkpointer })
     }
 
-    /// A consumer that resumes after a version lacks the earlier rows of a table that it has never read.
-    async fn check_none_added(
+    /// The tables that the caller lacks, beside those that its subscription resets. Fails if it would miss
+    /// the earlier rows of one.
+    async fn find_new(
         &self,
-        consumer: &str,
         tables: &[Stream],
-        (after, latest): (Version, Version),
-    ) -> Result<()> {
-        let stored = Cursors::new(self, consumer, tables.iter().map(Stream::id))?.stored().await?;
-        let mut unread =
-            Vec::from_iter(tables.iter().filter(|of| stored[&of.id].position.is_none()));
-        if unread.is_empty() || unread.len() == tables.len() {
-            return Ok(());
-        }
+        options: &TableReaderOptions,
+        latest: Version,
+    ) -> Result<BTreeSet<StreamId>> {
+        let Some(after) = options.after.filter(|of| (Version(1)..=latest).contains(of)) else {
+            return Ok(tables.iter().map(Stream::id).filter(|_| options.starts_empty()).collect());
+        };
         let changes = match self.catalog_changes(after, latest).await {
-            // A restore has lost that version, so all tables are reset.
-            Err(error) if error.code() == Code::AbandonedVersion => return Ok(()),
+            // A restore has lost that version, so the subscription resets all tables, or fails.
+            Err(error) if error.code() == Code::AbandonedVersion => return Ok(BTreeSet::new()),
             changes => changes?,
         };
         let created = changes.iter().filter(|of| matches!(of.effect, Effect::Created(_)));
         let created = BTreeSet::from_iter(created.map(|of| of.stream));
-        unread.retain(|table| !created.contains(&table.id));
-        let Some(table) = unread.first() else { return Ok(()) };
+        let Some(consumer) = &options.consumer else { return Ok(created) };
+        let cursors = Cursors::new(self, consumer, tables.iter().map(Stream::id))?;
+        let stored = cursors.stored().await?;
+        let is_unread = |table: &&Stream| stored[&table.id].position.is_none();
+        let Some(table) = tables.iter().filter(is_unread).find(|of| !created.contains(&of.id))
+        else {
+            return Ok(created);
+        };
+        // A consumer without any cursor may have its rows from elsewhere.
+        if tables.iter().all(|of| is_unread(&of)) && last_cursors(&cursors).await?.is_empty() {
+            return Ok(created);
+        }
         let detail = format!(
             "consumer {consumer:?} has not read {:?}, so it lacks the rows through {after}: start after \
              version 0",
@@ -160,28 +177,38 @@ impl TableReader {
         let events = self.events.get_mut().expect("it is never locked");
         let failed = || Error::new(Code::Malformed, "the reader has failed; open it again");
         match events.try_next().await? {
-            None if !lock(&self.commits).is_complete => Err(failed()),
+            None if !lock(&self.checkpointer.commits).is_complete => Err(failed()),
             event => Ok(event),
         }
     }
 
     /// Records durably that the consumer has stored a [commit](TableEvent::Commit), so that the cluster may
-    /// free what precedes it. That of a commit before a restore or a replacement has no effect.
-    pub fn checkpoint(&self, version: Version) -> impl Future<Output = Result<()>> + Send + use<> {
-        let (checkpointer, commits) = (self.checkpointer.clone(), Arc::clone(&self.commits));
-        async move {
-            let Some(checkpointer) = checkpointer else {
-                return Err(Error::new(Code::Malformed, "a checkpoint needs a consumer"));
-            };
-            let Commits { first, last, .. } = *lock(&commits);
-            if version > last {
-                let detail = format!("cannot checkpoint {version}: the last commit was {last}");
-                return Err(Error::new(Code::FutureVersion, detail));
-            }
-            match first.is_some_and(|first| first <= version) {
-                true => checkpointer.checkpoint(version).await,
-                false => Ok(()),
-            }
+    /// free what precedes it. A commit from before a restore or a replacement is ignored.
+    pub async fn checkpoint(&self, version: Version) -> Result<()> {
+        self.checkpointer.checkpoint(version).await
+    }
+
+    /// A handle that checkpoints without borrowing the reader.
+    #[must_use]
+    pub fn checkpointer(&self) -> TableCheckpointer {
+        self.checkpointer.clone()
+    }
+}
+
+impl TableCheckpointer {
+    /// See [`TableReader::checkpoint`].
+    pub async fn checkpoint(&self, version: Version) -> Result<()> {
+        let Some(subscription) = &self.subscription else {
+            return Err(Error::new(Code::Malformed, "a checkpoint needs a consumer"));
+        };
+        let Commits { first, last, .. } = *lock(&self.commits);
+        if version > last {
+            let detail = format!("cannot checkpoint {version}: the last commit was {last}");
+            return Err(Error::new(Code::FutureVersion, detail));
+        }
+        match first.is_some_and(|first| first <= version) {
+            true => subscription.checkpoint(version).await,
+            false => Ok(()),
         }
     }
 }
