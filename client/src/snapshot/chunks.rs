@@ -12,8 +12,11 @@ use crate::{Error, PullFrom, RecordRun};
 /// The records of one snapshot, chunk by chunk.
 #[derive(Debug)]
 pub struct Chunks {
+    handle: SessionHandle,
     stream: StreamId,
     through: Version,
+    /// In the stream of the chunks.
+    position: Version,
     next_offset: Offset,
     /// `None` after the manifest.
     reader: Option<Reader>,
@@ -40,17 +43,42 @@ impl Chunks {
         (store, after): (StreamId, Version),
     ) -> Result<Self, Error> {
         let reader = handle.reader(PullFrom::after(vec![store], after).bytes_max(1)).await?;
-        Ok(Self { stream, through, next_offset: Offset::ZERO, reader: Some(reader) })
+        let (handle, position) = (handle.clone(), after);
+        Ok(Self {
+            handle,
+            stream,
+            through,
+            position,
+            next_offset: Offset::ZERO,
+            reader: Some(reader),
+        })
     }
 
     /// The next records; none at the end.
     ///
     /// # Errors
-    /// [`Code::CursorMoved`] if the snapshot at this position ends at another version.
+    /// [`Code::CursorMoved`] if the snapshot at this position ends at another version, and
+    /// [`Code::AbandonedVersion`] if a restore has lost the rest of it.
     pub async fn next(&mut self) -> Result<Vec<RecordRun>, Error> {
         let (stream, mut found) = (self.stream, Vec::new());
         let Some(reader) = &mut self.reader else { return Ok(found) };
-        for run in reader.next(Version::ZERO).await?.batches.iter().flat_map(|batch| batch.runs()) {
+        let (mut pulled, mut latest) = (reader.next(self.position.plus(1)).await?, None);
+        while pulled.batches.is_empty() {
+            let end = match latest {
+                Some(latest) => latest,
+                None => *latest.insert(self.handle.read_version().await?),
+            };
+            if pulled.through >= end {
+                let detail = format!(
+                    "the rest of the snapshot of {stream} through {} is lost",
+                    self.through
+                );
+                return Err(Error::new(Code::AbandonedVersion, detail));
+            }
+            pulled = reader.next(end).await?;
+        }
+        self.position = pulled.through;
+        for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
             match Stored::from_run(stream, &run)? {
                 Stored::Chunk { runs, .. }
                     if runs.first().is_some_and(|first| first.offset >= self.next_offset) =>

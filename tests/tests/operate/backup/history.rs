@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use backup::{ErrorKind, S3Options, Store};
 use bytes::Buf;
+use client::snapshot::{Compaction, compact};
 use client::{PullFrom, Transaction};
 use common::catalog::{Fork, ttl_name};
 use common::message::{ReadRows, RowQuery};
@@ -235,7 +236,9 @@ fn a_subscription_inside_a_lost_snapshot_starts_over() {
         scratch.back_up(&node);
         // The snapshot then lacks the first version of this key.
         db.run(async |tx| tx.put(&table, "kept", "lost")).await.unwrap();
-        node.cli(&["stream", "compact", "t"]);
+        let mut settings = Compaction::default();
+        settings.chunk_bytes = large.len();
+        compact(db.session(), table.stream().id(), &settings).await.unwrap();
         let options = SubscribeOptions::new().deliver_resets();
         let mut subscription = db.subscribe_with("c", &[table.stream()], options).await.unwrap();
         while subscription.next_batch().await.unwrap().records.is_empty() {}
