@@ -35,7 +35,7 @@ OBSERVER = f"""
 checkpoint = millrace.TableReader.checkpoint
 
 def observe(reader, version):
-    sums = (f"(SELECT coalesce(sum({{n}}), 0) FROM pgbench_{{name}})" for name, n in {SUMS}.items())
+    sums = (f"(SELECT coalesce(sum({{n}}), 0) FROM m.pgbench_{{name}})" for name, n in {SUMS}.items())
     print("commit", version, *duck.sql("SELECT " + ", ".join(sums)).fetchall()[0], flush=True)
     checkpoint(reader, version)
 
@@ -67,6 +67,9 @@ SOURCE_CHANGES = (
     "ALTER TABLE items DROP CONSTRAINT items_pkey, ADD PRIMARY KEY (id, b); DELETE FROM items WHERE id = 1",
     "ALTER TABLE items ALTER n TYPE int USING n::int + 1; UPDATE items SET n = 0 WHERE id = 2",
     "ALTER TABLE items ADD note text; UPDATE items SET note = 'x' WHERE id = 3",
+    # More than one event's rows precede their schema.
+    "ALTER TABLE items ADD long text; "
+    "INSERT INTO items SELECT n, 0, n, 'y', repeat('z', 9000) FROM generate_series(10, 600) n",
     "ALTER TABLE items DROP n; DELETE FROM items WHERE id = 4",
 )
 
@@ -121,15 +124,15 @@ def copy_captured(context: Context, node: Millrace, frontend: Frontend) -> None:
     source, directory = Postgres(context), context.subdirectory("captured")
     write_client(directory / "data", node, frontend.identity)
     script = re.sub("(?m)^tables = .*", 'tables = ["public.items"]', guide_program())
-    script = script.replace('consumer="duckdb"', 'consumer="captured", once=True, old_rows=True')
+    script = script.replace('"duckdb", after', '"captured", once=True, old_rows=bool(sys.argv[1]), after')
     (directory / "copy_tables.py").write_text(PRELUDE + script)
-    for change in SOURCE_CHANGES:
+    for index, change in enumerate(SOURCE_CHANGES):
         source.sql(change)
         node.cli("ingest", "postgres", source.url, "--password-file", source.password_file, "--typed", "--once")
-        run(sys.executable, directory / "copy_tables.py")
+        run(sys.executable, directory / "copy_tables.py", "old rows" * (index % 2))
         with psycopg.connect(url_of(source)) as session, duckdb.connect(directory / "copy.duckdb") as duck:
             wanted = session.execute("SELECT * FROM items").fetchall()
-            expect_same(change, sorted(duck.sql('FROM "public.items"').fetchall()), sorted(wanted))
+            expect_same(change, sorted(duck.sql('FROM m."public.items"').fetchall()), sorted(wanted))
 
 
 def guide_program() -> str:
@@ -165,6 +168,6 @@ def compare(frontend: Frontend, file: Path) -> None:
     with frontend.connect() as session, duckdb.connect(file) as duck:
         for table in TABLES:
             source = session.execute(f"SELECT * FROM {table}".encode())
-            copied = duck.sql(f"SELECT COLUMNS(lambda name: name <> '_rowid') FROM {table}")
+            copied = duck.sql(f"SELECT COLUMNS(lambda name: name <> '_rowid') FROM m.{table}")
             expect_same(f"columns of {table}", copied.columns, [of.name for of in source.description or []])
             expect_same(table, sorted(copied.fetchall(), key=str), sorted(source.fetchall(), key=str))

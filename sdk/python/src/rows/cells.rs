@@ -56,6 +56,13 @@ impl<'a> Cells<'a> {
         Self { cells: cells.collect(), column_count }
     }
 
+    /// Gives the columns with these indexes the values of `other`.
+    pub(super) fn replace(&mut self, indexes: &[usize], other: &Self) {
+        for (row, values) in self.cells.chunks_mut(self.column_count).zip(other.rows()) {
+            indexes.iter().zip(values).for_each(|(index, value)| row[*index] = *value);
+        }
+    }
+
     pub(super) fn rows(&self) -> impl Iterator<Item = &[Cell<'a>]> {
         self.cells.chunks(self.column_count)
     }

@@ -66,7 +66,8 @@ impl Rows {
             Some(batch) => batch,
             None => {
                 let columns = self.typed_columns();
-                let batch = py.detach(|| arrow::batch(&columns, &self.cells(&columns)?))?;
+                let batch =
+                    py.detach(|| arrow::batch(&columns, &self.cells_with_keys(&columns)?))?;
                 self.batch.get_or_init(|| batch)
             }
         };
@@ -118,6 +119,28 @@ impl Rows {
                 Ok(Cells::untyped(columns.len(), self.present().map(|(key, row)| [&**key, &**row])))
             }
         }
+    }
+
+    /// A row may spell its key otherwise, such as 1.50 for 1.5. As strings, the two would not match.
+    fn cells_with_keys(&self, columns: &[Column]) -> Result<Cells<'_>> {
+        let mut cells = self.cells(columns)?;
+        let Some(schema) = self.schema.as_ref().filter(|_| self.part != Part::Keys) else {
+            return Ok(cells);
+        };
+        let indexes =
+            schema.key.iter().filter_map(|name| columns.iter().position(|of| of.name == *name));
+        let indexes = Vec::from_iter(indexes);
+        let key_columns = Vec::from_iter(indexes.iter().map(|index| columns[*index].clone()));
+        if key_columns
+            .iter()
+            .any(|of| matches!(of.data_type, DataType::Decimal(_) | DataType::Uuid))
+        {
+            cells.replace(
+                &indexes,
+                &Cells::parse(&key_columns, self.present().map(|(key, _)| &**key))?,
+            );
+        }
+        Ok(cells)
     }
 
     fn dicts<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyDict>>> {

@@ -235,10 +235,10 @@ class Database(Runner, Closing):
         `shard` is a worker's index and the number of workers; it then reads only that worker's keys.
         """
         listed = [tables] if isinstance(tables, str | Table) else tables
-        names = [table if isinstance(table, str) else table.name for table in listed]
+        names = [table.name if isinstance(table, Table) else table for table in listed]
         for name, value in (("after", after), ("at", at), ("shard", min(shard))):
             check_not_negative(name, value)
-        terms = {"consumer": consumer, "after": after, "at": at, "shard": shard}
+        terms = {"consumer": consumer, "after": after, "at": at, "shard": tuple(shard)}
         choices = {"old_rows": old_rows, "merge": merge, "once": once}
         return TableReader(await wait(self._handle.read_tables(names, {**terms, **choices})))
 

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use common::internal::KeyCodec;
 use common::internal::change::Change;
 
 use super::options::{Shard, TableReaderOptions};
@@ -134,9 +135,9 @@ impl Table {
         let is_news = self.state == State::Following && version > self.known_through;
         if is_news
             && was_created
-            && self.schema.as_ref().is_some_and(|old| schema.check_extends(old).is_ok())
+            && self.schema.as_ref().is_some_and(|old| is_alteration(old, &schema))
         {
-            self.flush(events);
+            // The pending changes follow: a source may write a new column before its schema.
             events
                 .push_back(TableEvent::Alter { table: self.name.clone(), schema: schema.clone() });
         } else if is_news {
@@ -146,6 +147,34 @@ impl Table {
         }
         self.schema = Some(schema);
         is_news
+    }
+
+    /// A source writes the rows of a new schema before that, in the same split transaction. If the pending
+    /// changes have such rows, they cannot be reported yet, so it starts over with all its rows.
+    pub(super) fn reload_if_ahead_of_schema(&mut self) -> bool {
+        let Some(schema) = self.schema.as_ref().filter(|of| of.source.is_some()) else {
+            return false;
+        };
+        let fits = |change: &RowChange| {
+            let key = KeyCodec::of_table(Some(schema)).store(change.key.clone());
+            key.is_ok_and(|key| {
+                change.row.iter().all(|row| schema.check_row(row).is_ok_and(|own| own == *key))
+            })
+        };
+        if self.state != State::Following || self.pending.changes.iter().all(fits) {
+            return false;
+        }
+        self.pending = Pending::default();
+        self.state = State::Loading;
+        if !self.is_stored {
+            self.backlog = Vec::new().into_iter();
+        }
+        true
+    }
+
+    /// The version of the rows that precede the queued records of `version`.
+    pub(super) fn version_before_backlog(&self, version: Version) -> Version {
+        if self.backlog.len() == 0 { version } else { version.minus_saturating(1) }
     }
 
     /// Whether the store must get its rows before the queued records.
@@ -269,6 +298,15 @@ impl Pending {
             }
         }
     }
+}
+
+/// A copy may spell the keys of another type otherwise, and then not find its rows.
+fn is_alteration(old: &Schema, new: &Schema) -> bool {
+    let mut columns = old.columns.iter().zip(&new.columns);
+    new.check_extends(old).is_ok()
+        && columns.all(|(old_column, column)| {
+            !old.key.contains(&column.name) || old_column.data_type == column.data_type
+        })
 }
 
 /// Drops the records through the last truncate, and returns whether there is one.

@@ -26,6 +26,7 @@ pub(super) struct Tables {
     busy: Vec<usize>,
     /// The version of that batch.
     version: Version,
+    is_unfinished: bool,
     /// Of the records since the tables last reported their changes.
     unreported_bytes: usize,
     pub(super) events: Events,
@@ -54,6 +55,7 @@ impl Tables {
             store: Store::default(),
             busy: Vec::new(),
             version: Version::ZERO,
+            is_unfinished: false,
             unreported_bytes: 0,
             events: Events::new(),
         }
@@ -75,6 +77,7 @@ impl Tables {
             has_news = true;
         }
         self.version = batch.version;
+        self.is_unfinished = batch.is_unfinished;
         batch.records.sort_by_key(|record| record.stream);
         while let Some(id) = batch.records.last().map(|of| of.stream) {
             let first = batch.records.partition_point(|of| of.stream < id);
@@ -116,7 +119,12 @@ impl Tables {
     }
 
     fn flush(&mut self) {
-        self.changed.iter().for_each(|index| self.all[*index].flush(&mut self.events));
+        for &index in &self.changed {
+            if self.is_unfinished && self.all[index].reload_if_ahead_of_schema() {
+                self.busy.push(index);
+            }
+            self.all[index].flush(&mut self.events);
+        }
         self.unreported_bytes = 0;
     }
 
@@ -128,6 +136,9 @@ impl Tables {
         }
         // The subscription may go back, and repeat schemas.
         self.flush();
+        while self.is_busy() {
+            self.advance().await?;
+        }
         self.all.iter_mut().for_each(|of| of.known_through = of.known_through.max(self.version));
         for (id, name) in &batch.created {
             let index = self.index_of(name);
@@ -154,9 +165,10 @@ impl Tables {
         Ok(())
     }
 
-    /// Stores a table's rows from before the last batch, which a consumer's cursor retains (I45).
+    /// Stores a table's rows from before its queued records, which a consumer's cursor retains (I45).
     async fn load(&mut self, index: usize) -> Result<()> {
-        let (table, version) = (&mut self.all[index], self.version.minus_saturating(1));
+        let table = &mut self.all[index];
+        let version = table.version_before_backlog(self.version);
         let stream = self.db.find(&table.name).await?;
         if stream.id != table.id {
             return Err(Error::new(
