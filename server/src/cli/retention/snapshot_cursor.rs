@@ -69,10 +69,8 @@ pub(in crate::cli) async fn find(
     stream: StreamId,
     name: &str,
 ) -> Result<Option<StreamId>> {
-    let session = client.handle();
-    let catalog = session.look_up(vec![Selector::snapshot_of(stream)]).await?;
-    let Some(store) = catalog.snapshot_stream(stream) else { return Ok(None) };
-    Ok(session.retention(store).await?.cursors.contains_key(name).then_some(store))
+    let db = Database::on_client(client.clone(), Limits::default()).await?;
+    Ok(db.snapshot_cursor(name, stream).await?)
 }
 
 async fn is_compactable(client: &Client, stream: StreamId) -> Result<bool> {
