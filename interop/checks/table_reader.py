@@ -1,7 +1,7 @@
 """The guide's consumer keeps pgbench's tables in DuckDB, and their sums agree at each of its commits.
 
-Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored. Then it copies a
-captured table through changes of its key and columns.
+Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored.
+Then it copies a captured table through changes of its key and columns.
 """
 
 import json
@@ -128,7 +128,9 @@ def copy_captured(context: Context, node: Millrace, frontend: Frontend) -> None:
     (directory / "copy_tables.py").write_text(PRELUDE + script)
     for index, change in enumerate(SOURCE_CHANGES):
         source.sql(change)
-        node.cli("ingest", "postgres", source.url, "--password-file", source.password_file, "--typed", "--once")
+        node.cli(
+            "ingest", "postgres", source.url, "--password-file", source.password_file, "--typed", "--once"
+        )
         run(sys.executable, directory / "copy_tables.py", "old rows" * (index % 2))
         with psycopg.connect(url_of(source)) as session, duckdb.connect(directory / "copy.duckdb") as duck:
             wanted = session.execute("SELECT * FROM items").fetchall()
