@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::{Either, select};
 use millrace_client::{
-    Bytes, Code, Feed, Op, Result, Service, Start, SubscribeOptions, Subscription, Version,
+    Bytes, Code, Delivered, Feed, Op, Result, Service, Start, SubscribeOptions, Subscription,
+    Version,
 };
 
 use super::{Application, Connection, number};
@@ -73,16 +74,9 @@ impl Application {
         } else if self.below(2) == 0 {
             options = options.start(Start::After(copied.get()));
         } else if self.below(2) == 0 {
-            drop((copied.take(), copy_checkpoint.take(), rows.take()));
-            self.pause(100).await;
-            options = options.with_rows();
-            self.count("tables.rows_at_cursor");
+            return self.read_rows_at_cursor(open, &name).await;
         }
-        let subscribed = open.db.subscribe_with(&name, &[], options).await;
-        if let Err(error) = &subscribed {
-            assert!(error.code() != Code::Trimmed, "I45: a cursor has lost its rows: {error}");
-        }
-        let mut subscription = subscribed?;
+        let mut subscription = open.db.subscribe_with(&name, &[], options).await?;
         for _ in 0..self.below(30) {
             let batch = self.or_cancel(subscription.next_batch()).await.transpose()?;
             let Some(batch) = batch else { continue };
@@ -91,12 +85,7 @@ impl Application {
                 continue;
             }
             copied.set(batch.version);
-            for found in batch.records {
-                match found.record.op {
-                    Op::Put => rows.borrow_mut().insert(found.record.key, found.record.value),
-                    _ => rows.borrow_mut().remove(&found.record.key),
-                };
-            }
+            apply(&mut rows.borrow_mut(), batch.records);
             if batch.may_be_partial {
                 self.count("tables.snapshot_batches");
             }
@@ -112,6 +101,32 @@ impl Application {
             }
         }
         Ok(())
+    }
+
+    /// Compaction goes on meanwhile, and must leave the rows at the consumer's cursor (I45).
+    async fn read_rows_at_cursor(&self, open: &Connection, name: &str) -> Result<()> {
+        self.pause(100).await;
+        let options = SubscribeOptions::new().prefix("tab").watermarks(self.ticks(20)).with_rows();
+        let subscribed = open.db.subscribe_with(name, &[], options).await;
+        let mut subscription = subscribed.inspect_err(|error| {
+            assert!(error.code() != Code::Trimmed, "I45: a cursor has lost its rows: {error}");
+        })?;
+        let mut rows = BTreeMap::new();
+        loop {
+            let batch = match subscription.next_batch().await {
+                // A newer snapshot has the rows now, and the scan was too short to hold the old one.
+                Err(error) if error.code() == Code::Trimmed => {
+                    return Box::pin(self.read_rows_at_cursor(open, name)).await;
+                }
+                batch => batch?,
+            };
+            apply(&mut rows, batch.records);
+            if batch.version >= subscription.whole_after() {
+                self.workload.history.borrow_mut().record_copy(batch.version, Vec::from_iter(rows));
+                self.count("tables.rows_at_cursor");
+                return Ok(());
+            }
+        }
     }
 
     pub(super) async fn start_service(&self, open: &Connection) -> Result<(Service, Feed)> {
@@ -156,5 +171,14 @@ impl Application {
             Either::Left((output, _)) => Some(output),
             Either::Right(_) => None,
         }
+    }
+}
+
+fn apply(rows: &mut BTreeMap<Bytes, Bytes>, records: Vec<Delivered>) {
+    for Delivered { record, .. } in records {
+        match record.op {
+            Op::Put => rows.insert(record.key, record.value),
+            _ => rows.remove(&record.key),
+        };
     }
 }

@@ -64,6 +64,7 @@ fn a_subscription_with_rows_is_partial_until_its_cursor() {
         let options = SubscribeOptions::new().with_rows();
         let mut subscription = db.subscribe_with("c", &streams, options).await.unwrap();
         assert_eq!(subscription.whole_after(), cursor);
+        assert_eq!(code(subscription.checkpoint(Version::ZERO).await), Code::Malformed);
         for expected in [("1", true), ("2", true), ("after", false)] {
             let Batch { records, may_be_partial, .. } = subscription.next_batch().await.unwrap();
             assert_eq!(

@@ -41,6 +41,8 @@ pub(super) struct Cursors {
     pub(super) refusal_of_new: Option<Refusal>,
     /// In milliseconds; 0 for none.
     pub(super) lease_of_new: (u64, Expiry),
+    /// Through this version, the consumer reads rows from before its cursors.
+    pub(super) rows_at: Version,
     /// Empty for a reader without cursors, whose starts are only checked.
     name: String,
     streams: Arc<Mutex<BTreeSet<StreamId>>>,
@@ -72,6 +74,7 @@ impl Cursors {
             accepted_through: None,
             refusal_of_new: None,
             lease_of_new: (0, Expiry::Hold),
+            rows_at: Version::ZERO,
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
             subscription: None,

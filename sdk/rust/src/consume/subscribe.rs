@@ -220,6 +220,7 @@ impl Database {
         positions.skip_through(given);
         if options.with_rows && opener != Opener::Itself {
             Box::pin(rewind_tables(self, &all, &mut positions)).await?;
+            cursors.rows_at = positions.rows_at;
         }
         let checkpoints = positions.checkpoints();
         reset.add_unread(options.on_reset, &all, |id| {
@@ -326,8 +327,9 @@ impl SubscribeOptions {
     }
 
     /// Begins with the rows that each table has at the start, for a consumer that has lost them. They come
-    /// in [partial](crate::Batch::may_be_partial) batches, whose checkpoints move no cursor back. A cursor
-    /// retains those rows; without one, it may fail with [`Code::Trimmed`].
+    /// in [partial](crate::Batch::may_be_partial) batches, which cannot be checkpointed, so set this again
+    /// if the consumer stops among them. A cursor retains those rows; without one, it may fail with
+    /// [`Code::Trimmed`].
     pub fn with_rows(self) -> Self {
         Self { with_rows: true, ..self }
     }

@@ -268,6 +268,11 @@ impl Checkpointer {
             );
             return Err(Error::new(Code::FutureVersion, detail));
         }
+        if version < cursors.rows_at {
+            let detail =
+                format!("{version} is partial: the rows at the start end at {}", cursors.rows_at);
+            return Err(Error::new(Code::Malformed, detail));
+        }
         match cursors.advance(version).await {
             // The reset comes next, and its checkpoint covers this one.
             Err(error) if Box::pin(is_reset_due(&cursors, &error)).await => Ok(()),

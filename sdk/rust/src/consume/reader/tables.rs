@@ -152,7 +152,13 @@ impl Tables {
     }
 
     async fn load_or_lose(&mut self, index: usize) -> Result<()> {
-        let error = match self.load(index).await {
+        let mut loaded = self.load(index).await;
+        // A compaction by hand trims at once, to a newer snapshot that has the same rows.
+        if loaded.as_ref().is_err_and(|error| error.code() == Code::Trimmed) {
+            self.store.clear(&self.all[index].name)?;
+            loaded = self.load(index).await;
+        }
+        let error = match loaded {
             Err(error) if self.has_consumer => error,
             loaded => return loaded,
         };
