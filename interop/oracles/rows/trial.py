@@ -34,6 +34,7 @@ class Trial:
         self.subject = subject
         self.readers = list(READERS.of(subject))
         self.replicas: dict[Reader, Replica] = {}
+        self.rows_at_backup: dict[Reader, dict[str, str]] = {}
         self.events: list[str] = []
         self.outcomes: list[Literal["equal", "reset"]] = []
 
@@ -47,6 +48,7 @@ class Trial:
         where = f"{self.subject.kind} after {', '.join(self.events)}"
         try:
             event(self.subject)
+            self._forget_lost_events(name)
             write_through_all(self.subject)
         except ERRORS as error:
             raise Failure(f"{where}: {error}") from None
@@ -58,6 +60,18 @@ class Trial:
                 raise type(failure)(f"{name} x {read.__name__} ({where}): {failure}") from None
 
         concurrently(self.readers, compare)
+
+    def _forget_lost_events(self, event: str) -> None:
+        """Only tables are reset. A stream's reader continues, and must get exactly the later records."""
+        if self.subject.is_table:
+            return
+        for read, replica in self.replicas.items():
+            if event == "backup":
+                self.rows_at_backup[read] = dict(replica.rows)
+            elif event == "restore":
+                replica.rows = self.rows_at_backup[read]
+            elif event == "recreate":
+                replica.rows.clear()
 
     def _compare(self, read: Reader, event: str) -> None:
         may_reset = read in self.replicas and event in RESETTING_EVENTS and read not in NEVER_REFUSED
