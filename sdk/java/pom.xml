@@ -49,7 +49,7 @@
         <artifactId>maven-surefire-plugin</artifactId>
         <version>3.5.3</version>
         <configuration>
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx1g</argLine>
+          <argLine>-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=240m -XX:+UseSerialGC -Xmx1g</argLine>
           <systemPropertyVariables>
             <!-- Only detects hangs. -->
             <junit.jupiter.execution.timeout.default>3m</junit.jupiter.execution.timeout.default>
