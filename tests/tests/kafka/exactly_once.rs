@@ -6,6 +6,7 @@ use common::record::Record;
 use kafka::records::EXPECTED_OFFSET;
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::records::RecordBatchDecoder;
+use millrace_client::{Config, Database};
 use tests::{SMALL_FILES, TINY_FILES, run};
 
 use crate::kafka::transaction::{HOUR_MS, Open, init_request};
@@ -83,6 +84,27 @@ fn a_transaction_with_a_deleted_topic_can_only_abort() {
         assert_eq!(open.end(&mut wire, true), 0);
         assert!(wire.read_all("kept") == [(0, row(count))]);
     }
+}
+
+#[test]
+fn a_transaction_whose_later_parts_are_for_an_earlier_key_can_only_abort() {
+    let (_directory, node, mut wire) = start(TINY_FILES);
+    node.cli(&["table", "create", "rows", "--columns", "a int primary key, b text"]);
+    let open = Open::begin(&mut wire, HOUR_MS);
+    for sequence in 0..5 {
+        open.produce(&mut wire, sequence, large(sequence)).unwrap();
+    }
+    assert_eq!(open.add_topic(&mut wire, "rows"), 0);
+    open.produce_to(&mut wire, "rows", 0, Record::put("[1]", r#"{"a":1,"b":"x"}"#)).unwrap();
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let (old, schema) =
+            (db.table("rows").await.unwrap(), "a int, b text primary key".parse().unwrap());
+        db.run(async |tx| tx.change_key(&old, &schema).await.map(drop)).await.unwrap();
+    });
+    let refused = Kafka::TransactionAbortable.code();
+    assert_eq!([true, false].map(|commits| open.end(&mut wire, commits)), [refused, 0]);
+    assert_eq!(wire.read_all("t"), []);
 }
 
 #[test]

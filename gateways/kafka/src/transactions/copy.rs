@@ -75,6 +75,8 @@ impl Gateway {
         let bytes_max = if bytes <= atomic_max { atomic_max } else { atomic_max / PART_DIVISOR };
         let _reservation = self.produce_budget.reserve(bytes.min(bytes_max));
         let part = self.read_staged(&row, through, bytes_max).await?;
+        let has_void_rest = row.status == Status::Ongoing
+            && self.has_void_batch(&row, part.rest, through, bytes_max).await?;
 
         let copied = self.store.commit(Some(Version::ZERO), |state, changes| {
             if current(state) != row
@@ -83,9 +85,8 @@ impl Gateway {
                 return Ok(Some(row.status));
             }
             changes.allow_growth();
-            let is_void = |(stream, records): &(_, bytes::Bytes)| !takes(state, *stream, records);
             if row.status == Status::Ongoing
-                && (row.has_deleted_partition(state) || part.batches.iter().any(is_void))
+                && (row.has_deleted_partition(state) || has_void_rest || part.has_void_batch(state))
             {
                 // The write conflicts with an attempt that has not seen the deletion.
                 return changes.put_transaction(state, id, &row).map(|()| None);
@@ -108,8 +109,29 @@ impl Gateway {
         Ok(status)
     }
 
-    /// Returns the next row. It drops the batches of a topic that was deleted after the decision, and the
-    /// offsets of any deleted topic, as a deletion after the commit would.
+    /// Reads the batches from `rest` on before the decision, if one of them may be for a table's earlier key.
+    async fn has_void_batch(
+        &self,
+        row: &TransactionRow,
+        mut rest: Option<(u64, u64)>,
+        through: Version,
+        bytes_max: usize,
+    ) -> Result<bool> {
+        let is_typed = |id: &u64| self.store.state().catalog.key_schema(StreamId(*id)).is_some();
+        rest = rest.filter(|_| row.partitions.keys().any(is_typed));
+        while let Some(uncopied) = rest {
+            let row = TransactionRow { uncopied, ..row.clone() };
+            let part = self.read_staged(&row, through, bytes_max).await?;
+            if part.has_void_batch(&self.store.state()) {
+                return Ok(true);
+            }
+            rest = part.rest;
+        }
+        Ok(false)
+    }
+
+    /// Returns the next row. It drops the batches of a topic that was deleted or truncated for a new key after
+    /// the decision, and the offsets of any deleted topic, as that change would after the commit.
     fn write_part(
         &self,
         state: &State,
@@ -137,6 +159,12 @@ impl Gateway {
             }
         }
         Ok(row.closed(Status::Committed))
+    }
+}
+
+impl Part {
+    fn has_void_batch(&self, state: &State) -> bool {
+        self.batches.iter().any(|(stream, records)| !takes(state, *stream, records))
     }
 }
 
