@@ -47,6 +47,7 @@ pub mod row;
 pub mod session;
 mod slice;
 pub mod snapshot;
+mod temporary_cursors;
 mod transaction;
 mod unseen;
 mod view;
@@ -87,5 +88,6 @@ pub mod internal {
     pub use crate::snapshot::space::LogSpace;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
     pub use crate::snapshot::tombstones::{Served, write_tombstones};
+    pub use crate::temporary_cursors::{TEMPORARY_CURSORS, lasting_cursor};
     pub use crate::unseen::unseen_streams;
 }

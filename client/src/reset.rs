@@ -23,12 +23,14 @@ pub enum DeletedEnd {
     Replacement(Version),
 }
 
-/// The latest restore, unless an operator has accepted it.
+/// The latest restore or salvage, unless an operator has accepted it.
 #[derive(Clone, Copy, Debug)]
 pub struct Rollback {
     restored: Version,
     /// The latest commit time of the history that was kept.
     time: WallTime,
+    /// See [`Catalog::salvaged_through`](common::catalog::Catalog::salvaged_through).
+    salvaged_through: Option<Version>,
 }
 
 /// A write of a cursor that exists.
@@ -133,10 +135,14 @@ impl Rollback {
     /// It costs one lookup, and a pull in a restored cluster.
     pub async fn find(session: &SessionHandle) -> Result<Option<Self>, Error> {
         let catalog = session.look_up(vec![Selector::acceptances()]).await?;
-        let Some(fork) = catalog.unaccepted_rollback() else { return Ok(None) };
+        let Some(fork) = catalog.unaccepted_forks().next() else { return Ok(None) };
         let runs = session.runs_at(StreamId::CATALOG, fork.version).await?;
         let time = runs.first().map_or(WallTime(u64::MAX), |run| run.commit_time);
-        Ok(Some(Self { restored: fork.restored, time }))
+        Ok(Some(Self {
+            restored: fork.restored,
+            time,
+            salvaged_through: catalog.salvaged_through(),
+        }))
     }
 
     /// Fails if one of them moves a table's cursor that [a restore has set back](Rollback::has_restored).
@@ -177,13 +183,22 @@ impl Rollback {
         cursor.through <= self.restored && cursor.renewed <= self.time
     }
 
+    /// Whether a consumer that has read through this version may have rows that a salvage has lost.
+    #[must_use]
+    pub fn has_salvaged(self, position: Version) -> bool {
+        position > Version::ZERO && Some(position) <= self.salvaged_through
+    }
+
     /// For a consumer with such a cursor on a table.
     pub fn refusal(self, consumer: &str, table: &str) -> Error {
+        let event = match self.has_salvaged(self.restored) {
+            true => "salvaged".to_owned(),
+            false => format!("restored to {}", self.restored),
+        };
         let detail = format!(
-            "the cluster was restored to {}, and consumer {consumer:?} may have rows of {table:?} from \
-             lost commits. Discard its rows, drop its cursor, and subscribe again. If nothing was lost, run \
-             `millrace cluster accept-restore`",
-            self.restored
+            "the cluster was {event}, and consumer {consumer:?} may have rows of {table:?} from lost \
+             commits. Discard its rows, drop its cursor, and subscribe again. If nothing was lost, run \
+             `millrace cluster accept-restore`"
         );
         Error::new(Code::AbandonedVersion, detail)
     }

@@ -100,6 +100,8 @@ impl Report {
             let caveat = "records after a stream's last known version may be lost without a trace";
             lines.push(caveat.to_owned());
             lines.push("a transaction over several streams may remain in only some".to_owned());
+            let advice = "if consumers read tables, see `millrace cluster accept-restore --help`";
+            lines.push(advice.to_owned());
         }
         lines.extend(self.kept.iter().map(|path| format!("previous contents kept in {path}")));
         lines.extend(self.cluster_id.iter().map(|id| format!("the new cluster has the id {id}")));

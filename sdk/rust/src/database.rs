@@ -4,6 +4,7 @@
 
 use core::fmt;
 use core::pin::pin;
+use core::sync::atomic::AtomicU64;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -46,6 +47,10 @@ pub struct Limits {
     /// A table is also read from the cluster while it gets more than this many records for each row that this
     /// client reads. `u64::MAX` keeps it in memory. Default: 8.
     pub table_replay_ratio_max: u64,
+    /// Memory that each table reader uses to cache its file. Default: 64 MiB.
+    pub reader_cache_bytes: usize,
+    /// The files of all table readers together. A reader whose file grows beyond that fails. Default: no limit.
+    pub reader_files_bytes_max: u64,
     /// So many versions stay readable without an open transaction, memory permitting.
     #[doc(hidden)]
     pub history_versions: u64,
@@ -72,6 +77,7 @@ pub(crate) struct Shared {
     pub(crate) adds: Combiner<Weak<i64>, Result<i64>>,
     pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) reader_files_bytes: AtomicU64,
     pub(crate) requests: Requests,
     pub(crate) row_source: Mutex<Option<RowSource>>,
 }
@@ -99,6 +105,7 @@ impl Database {
             adds: Combiner::default(),
             new_ids: Mutex::default(),
             subscriptions: Subscriptions::default(),
+            reader_files_bytes: AtomicU64::default(),
             requests: Requests::default(),
             row_source: Mutex::default(),
         })))
@@ -183,7 +190,8 @@ impl Database {
     }
 
     /// Drops `future` at `deadline`; the error then names what was `awaited`.
-    pub(crate) async fn until<T>(
+    #[doc(hidden)]
+    pub async fn until<T>(
         &self,
         deadline: Duration,
         awaited: &str,
@@ -212,6 +220,8 @@ impl Default for Limits {
             table_bytes_max: 1 << 30,
             table_load_bytes_max: 16 << 20,
             table_replay_ratio_max: 8,
+            reader_cache_bytes: 64 << 20,
+            reader_files_bytes_max: u64::MAX,
             history_versions: 0,
         }
     }

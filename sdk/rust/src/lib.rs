@@ -57,8 +57,9 @@ pub use consume::{
     Batch, Checkpointer, Feed, Page, Pull, PullOptions, ReadOptions, Service, Start,
     SubscribeOptions, Subscription, Update,
 };
-#[cfg(feature = "connect")]
-pub use consume::{RowChange, TableCheckpointer, TableEvent, TableReader, TableReaderOptions};
+pub use consume::{
+    RowChange, TableCheckpointer, TableEvent, TablePosition, TableReader, TableReaderOptions,
+};
 #[doc(hidden)]
 pub use database::Clock;
 pub use database::{Database, Limits};

@@ -6,6 +6,7 @@ use cli_support::stream_argument::StreamArgument;
 use cli_support::units;
 use client::Error;
 use client::async_client::Client;
+use client::internal::lasting_cursor;
 use common::catalog::{Catalog, Kind};
 use common::internal::Selector;
 use common::packed::Compression;
@@ -229,7 +230,7 @@ async fn delete(
 ) -> Result<()> {
     let stream = find_changeable(client, name).await?;
     let check_cursors = async || {
-        if !force && let Some((cursor, _)) = client.handle().retention(stream).await?.lowest() {
+        if !force && let Some(cursor) = lasting_cursor(&client.handle().retention(stream).await?) {
             let detail = format!(
                 "stream {name:?} has the cursor {cursor:?}; drop its cursors or use --force"
             );

@@ -15,7 +15,7 @@ mod leases;
 mod names;
 mod prefixes;
 mod queues;
-mod reader;
+pub(crate) mod reader;
 pub(crate) mod resets;
 mod retries;
 mod schemas;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use common::internal::change;
 use millrace_client::{
-    Batch, PullOptions, Record, Schema, Start, SubscribeOptions, TableEvent, TableReader,
-    TableReaderOptions as Options, Version,
+    Batch, PullOptions, Record, Schema, Start, SubscribeOptions, TableEvent, TablePosition,
+    TableReader, TableReaderOptions as Options, Version,
 };
 use serde_json::json;
 
@@ -29,7 +29,7 @@ fn a_cursor_retains_the_rows_at_its_version_and_no_older_snapshot() {
         let rows_at = async |version| {
             let mut reader = db.read_tables(&["t"], Options::new().at(version).once()).await?;
             let (events, commit) = next_commit(&mut reader).await;
-            assert_eq!((commit, reader.next_event().await?), (version, None));
+            assert_eq!((commit.version(), reader.next_event().await?), (version, None));
             Ok(events)
         };
         assert_eq!(code(rows_at(versions[0]).await), Code::Trimmed);
@@ -88,10 +88,11 @@ fn rows_come_once_and_a_resumed_reader_has_the_old_ones() {
         let open =
             async || db.read_tables(&["r", "l"], Options::new().consumer("c").old_rows()).await;
         let mut reader = open().await.unwrap();
-        let (events, version) = next_commit(&mut reader).await;
+        let (events, position) = next_commit(&mut reader).await;
         assert_eq!(events, "reset l; l a=1 b=1; reset r");
-        assert_eq!(code(reader.checkpoint(version.plus(1)).await), Code::FutureVersion);
-        reader.checkpoint(version).await.unwrap();
+        let later = format!("1{position}").parse().unwrap();
+        assert_eq!(code(reader.checkpoint(later).await), Code::FutureVersion);
+        reader.checkpoint(position).await.unwrap();
         drop(reader);
 
         db.run(async |tx| {
@@ -119,12 +120,12 @@ fn a_replacement_resets_only_its_table_and_repeats_no_schema_of_another() {
         let mut other = db.typed_table("other", &schema("")).await.unwrap();
         db.set_schema(kept.stream(), &schema(", a int")).await.unwrap();
         put(&db, &kept, "[1]", r#"{"k":1}"#).await;
-        let open = async |after| {
-            let options = Options::new().consumer("c").after(after);
+        let open = async |position| {
+            let options = Options::new().consumer("c").resume(position);
             db.read_tables(&["kept", "other"], options).await.unwrap()
         };
-        let mut reader = open(Version::ZERO).await;
-        let (events, mut version) = next_commit(&mut reader).await;
+        let mut reader = open(TablePosition::default()).await;
+        let (events, mut position) = next_commit(&mut reader).await;
         assert_eq!(events, r#"reset kept(k,a); kept [1]={"k":1}; reset other(k)"#);
 
         for is_running in [true, false] {
@@ -136,10 +137,10 @@ fn a_replacement_resets_only_its_table_and_repeats_no_schema_of_another() {
             .unwrap();
             other = db.table("other").await.unwrap();
             if !is_running {
-                reader = open(version).await;
+                reader = open(position).await;
             }
             let events;
-            (events, version) = next_commit(&mut reader).await;
+            (events, position) = next_commit(&mut reader).await;
             assert_eq!(events, r#"reset other(k,b); other [2]={"k":2}"#);
         }
 
@@ -206,11 +207,8 @@ fn a_table_of_many_events_is_shared_by_workers_and_merged() {
 fn what_would_give_wrong_rows_is_refused() {
     with_node(async |_, db| {
         db.stream("e").await.unwrap();
-        for name in ["a", "added"] {
-            put(&db, &db.table(name).await.unwrap(), "k", "v").await;
-        }
-        let mut reader = db.read_tables(&["a"], Options::new().consumer("c")).await.unwrap();
-        let version = next_commit(&mut reader).await.1;
+        put(&db, &db.table("a").await.unwrap(), "k", "v").await;
+        let version = db.latest_version().await.unwrap();
         let resuming = Options::new().consumer("c").after(version);
         for (names, options, expected) in [
             (&["missing"][..], Options::new(), Code::UnknownStream),
@@ -219,7 +217,7 @@ fn what_would_give_wrong_rows_is_refused() {
             (&["a"], Options::new().shard(2, 2), Code::Malformed),
             (&["a"], Options::new().consumer("c").at(version), Code::Malformed),
             (&["a"], Options::new().at(Version::MAX), Code::FutureVersion),
-            (&["a", "added"], resuming.clone(), Code::UnknownCursor),
+            (&["a"], resuming.clone().resume(TablePosition::default()), Code::Malformed),
         ] {
             assert_eq!(code(db.read_tables(names, options).await), expected, "{names:?}");
         }
@@ -230,6 +228,34 @@ fn what_would_give_wrong_rows_is_refused() {
         db.table("untyped").await.unwrap();
         let mut reader = db.read_tables(&["a", "later", "untyped"], resuming).await.unwrap();
         assert_eq!(next_commit(&mut reader).await.0, "a k=w; reset later(k); reset untyped");
+    });
+}
+
+#[test]
+fn a_position_of_other_tables_or_another_shard_starts_over() {
+    with_node(async |_, db| {
+        let (table, other) = (db.table("t").await.unwrap(), db.table("u").await.unwrap());
+        put(&db, &other, "k", "v").await;
+        for key in ["a", "b", "c", "d"] {
+            put(&db, &table, key, "v").await;
+        }
+        for options in [Options::new(), Options::new().consumer("c")] {
+            let read = async |names: &[&str], options: Options| {
+                let mut reader = db.read_tables(names, options.once()).await.unwrap();
+                let (events, position) = next_commit(&mut reader).await;
+                // It fails without a consumer.
+                let _ = reader.checkpoint(position).await;
+                (events, position)
+            };
+            let (half, position) = read(&["t"], options.clone().shard(0, 2)).await;
+            let resuming = options.clone().resume(position);
+            assert_eq!(read(&["t"], resuming.clone().shard(0, 2)).await.0, "");
+            let both = read(&["t", "u"], resuming.clone().shard(0, 2)).await.0;
+            assert!(both.starts_with(&format!("{half}; reset u")), "{both}");
+            for whole in [options, resuming] {
+                assert_eq!(read(&["t"], whole).await.0, "reset t; t a=v b=v c=v d=v");
+            }
+        }
     });
 }
 
@@ -265,7 +291,8 @@ fn the_rows_at_each_version_are_found_among_many_snapshots() {
             client.compact_stream(table.stream().id()).await.unwrap();
             assert_eq!(db.offsets(table.stream()).await.unwrap().start.0, round as u64 + 1);
             let mut reader = db.read_tables(&["t"], Options::new().at(version)).await.unwrap();
-            assert_eq!(next_commit(&mut reader).await, (format!("reset t; t k={round}"), version));
+            let (events, position) = next_commit(&mut reader).await;
+            assert_eq!((events, position.version()), (format!("reset t; t k={round}"), version));
         }
     });
 }
@@ -296,8 +323,72 @@ fn a_long_pull_holds_its_rows_until_it_ends() {
     });
 }
 
-/// The events through the next commit as text, and its version.
-async fn next_commit(reader: &mut TableReader) -> (String, Version) {
+#[test]
+fn the_api_and_the_command_format_the_same_events_and_share_positions() {
+    with_node(async |node, db| {
+        let table = db.table("t").await.unwrap();
+        put(&db, &table, "a", "1").await;
+        let first = api::read_tables(node, json!({"tables": ["t"], "consumer": "api"}));
+        let changes = json!({"changes": {"table": "t", "rows": [{"key": "a", "row": "1"}]}});
+        assert_eq!(first[..2], [json!({"reset_table": {"table": "t"}}), changes]);
+        let commit = &first[2]["commit"];
+        assert_eq!((&commit["cursor"], &commit["done"]), (&json!("api"), &json!(true)));
+
+        db.run(async |tx| tx.delete(&table, "a")).await.unwrap();
+        let position = commit["position"].as_str().unwrap();
+        let read = ["table", "read", "t", "--old-rows", "--consumer=cli", "--resume", position];
+        let printed = node.cli(&read).json();
+        assert_eq!(
+            printed[0],
+            json!({"event": "delete", "table": "t", "key": "a", "old_row": "1"})
+        );
+        let last = printed.last().unwrap();
+        let request = json!({"tables": ["t"], "consumer": "api", "resume": last["position"]});
+        assert!(api::read_tables(node, request).iter().all(|of| of["commit"].is_object()));
+
+        // A client that resumes by itself may not have stored that commit yet.
+        let retention = node.client().await.handle().retention(table.stream().id()).await.unwrap();
+        let cursors = ["api", "cli"].map(|name| retention.cursors[name].through.0);
+        assert_eq!(cursors, [0, last["version"].as_u64().unwrap()]);
+    });
+}
+
+#[test]
+fn a_temporary_cursor_expires_and_prevents_no_deletion() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        for (consumer, lease_ms) in [("scan-long", 3_600_000), ("scan-short", 1), ("scan-own", 0)] {
+            api::pull(node, json!({"streams": ["t"], "consumer": consumer, "lease_ms": lease_ms}));
+        }
+        let retention = async || client.handle().retention(table.stream().id()).await.unwrap();
+        tests::eventually("the expiry", async || retention().await.cursors.len() == 2).await;
+        let delete = ["stream", "delete", "t"];
+        assert!(node.try_cli(&delete).stderr.contains("scan-own"));
+        db.unsubscribe("scan-own", &[table.stream()]).await.unwrap();
+        node.cli(&delete);
+    });
+}
+
+#[test]
+fn a_reader_fails_if_its_file_outgrows_the_limit_and_frees_it() {
+    with_node(async |node, db| {
+        let (large, value) = (db.table("large").await.unwrap(), "x".repeat(500_000));
+        for key in 0..40 {
+            put(&db, &large, &key.to_string(), &value).await;
+        }
+        put(&db, &db.table("small").await.unwrap(), "k", &value).await;
+        let mut limits = millrace_client::Limits::default();
+        limits.reader_files_bytes_max = 16 << 20;
+        let db = Database::on_client(node.client().await, limits).await.unwrap();
+        let mut reader = db.read_tables(&["large"], Options::new()).await.unwrap();
+        assert_eq!(code(reader.next_event().await), Code::LimitExceeded);
+        let mut reader = db.read_tables(&["small"], Options::new()).await.unwrap();
+        assert!(next_commit(&mut reader).await.0.len() > value.len());
+    });
+}
+
+/// The events through the next commit as text, and its position.
+pub(crate) async fn next_commit(reader: &mut TableReader) -> (String, TablePosition) {
     let columns = |schema: Option<&Schema>| {
         let names =
             schema.map(|of| Vec::from_iter(of.columns.iter().map(|of| &*of.name)).join(","));
@@ -307,7 +398,7 @@ async fn next_commit(reader: &mut TableReader) -> (String, Version) {
     let mut events = Vec::new();
     loop {
         events.push(match reader.next_event().await.unwrap().unwrap() {
-            TableEvent::Commit(version) => return (events.join("; "), version),
+            TableEvent::Commit(position) => return (events.join("; "), position),
             TableEvent::Reset { table, schema, .. } => {
                 format!("reset {table}{}", columns(schema.as_deref()))
             }

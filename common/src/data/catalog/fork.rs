@@ -141,7 +141,9 @@ impl Fork {
         creation
     }
 
-    pub(super) fn from_record(record: &Record) -> Option<Self> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_record(record: &Record) -> Option<Self> {
         let mut value = &record.headers.iter().find(|(name, _)| name == HEADER)?.1[..];
         let format = value.try_get_u8().ok().filter(|format| (1..=FORMAT).contains(format))?;
         let mut next = || value.try_get_u64().ok();

@@ -1,9 +1,10 @@
-//! The restores that may have left consumers with rows which their tables no longer have (I42).
+//! The restores and salvages that may have left consumers with rows which their tables no longer have (I42).
 //!
 //! A stored position goes back with the cluster, so it does not show how far its consumer has read. Only an
 //! operator knows that nothing was lost, and says so with an empty internal stream, `__offsets/FORK/accept`.
 
 use super::{Catalog, Fork, reused_offsets};
+use crate::Version;
 use crate::message::catalog::Selector;
 
 #[doc(hidden)]
@@ -29,10 +30,10 @@ impl Catalog {
         self.forks.values().rev().take_while(move |fork| !is_accepted(fork))
     }
 
-    /// The newest of them that has abandoned versions.
+    /// The last version before the newest salvage among them, which may have lost any earlier row.
     #[must_use]
-    pub fn unaccepted_rollback(&self) -> Option<&Fork> {
-        self.unaccepted_forks().find(|fork| fork.is_rollback())
+    pub fn salvaged_through(&self) -> Option<Version> {
+        self.unaccepted_forks().find(|fork| !fork.is_rollback()).map(|fork| fork.restored)
     }
 }
 
@@ -47,14 +48,13 @@ impl Selector {
 #[test]
 fn accepting_a_fork_covers_the_earlier_ones_and_a_salvage_is_no_rollback() {
     use super::Kind;
-    use crate::Version;
     let mut catalog = Catalog::default();
     for (restored, version, accepts, expected) in [
-        (5, 10, None, Some(10)),
-        (19, 20, None, Some(10)),
-        (25, 30, Some("__offsets/30/accept"), None),
-        (39, 40, None, None),
-        (45, 50, None, Some(50)),
+        (5, 10, None, (1, None)),
+        (19, 20, None, (2, Some(19))),
+        (25, 30, Some("__offsets/30/accept"), (0, None)),
+        (39, 40, None, (1, Some(39))),
+        (45, 50, None, (2, Some(39))),
     ] {
         let fork = Fork::new(Version(restored), Version(version));
         catalog.apply(&fork.records(catalog.clone(), catalog.next_id())[0]).unwrap();
@@ -63,6 +63,7 @@ fn accepting_a_fork_covers_the_earlier_ones_and_a_salvage_is_no_rollback() {
                 .apply(&catalog.creation_of_kind(name, catalog.next_id(), Kind::Internal))
                 .unwrap();
         }
-        assert_eq!(catalog.unaccepted_rollback().map(|fork| fork.version.0), expected);
+        let salvaged = catalog.salvaged_through().map(|version| version.0);
+        assert_eq!((catalog.unaccepted_forks().count(), salvaged), expected);
     }
 }

@@ -49,10 +49,10 @@ impl State {
         Ok(())
     }
 
-    /// Whether a restore has set a group's offset in a table back, so that its consumer may be further.
+    /// Whether a group's offset in a table is from before a restore or salvage, so that its consumer may be further.
     /// Without a gap, the operator has said that none is.
     pub(crate) fn is_restored(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> bool {
-        let fork = self.catalog.unaccepted_rollback().filter(|_| self.is_table(stream));
+        let fork = self.catalog.unaccepted_forks().next().filter(|_| self.is_table(stream));
         let end = fork
             .filter(|of| stored.position.version < of.version)
             .and_then(|of| of.ends.get(&stream));

@@ -226,7 +226,7 @@ impl Gateway {
             return Ok(());
         }
         for (stream, retention) in self.session.retention_of(&streams).await? {
-            if let Some((cursor, _)) = retention.lowest() {
+            if let Some(cursor) = client::internal::lasting_cursor(&retention) {
                 return fail(
                     Kafka::PolicyViolation,
                     format!("{stream} has the native cursor {cursor:?}"),

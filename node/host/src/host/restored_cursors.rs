@@ -107,7 +107,7 @@ fn moves_to_check(catalog: &Catalog, request: &CommitRequest) -> Vec<CursorMove>
     let first = request.sections.first().filter(|of| of.stream == StreamId::RETENTION);
     // A lane's commits must stay in order. No released consumer uses one.
     let Some(first) = first.filter(|_| request.lane.is_none()) else { return Vec::new() };
-    let Some(fork) = catalog.unaccepted_rollback() else { return Vec::new() };
+    let Some(fork) = catalog.unaccepted_forks().next() else { return Vec::new() };
     let encoded = request.payload.slice(0, first.bytes as usize).unwrap_or_default();
     let moves = records(&encoded).map_while(Result::ok).filter_map(|record| {
         let Change { stream, subject, value } = Change::from_record(&record).ok()?;

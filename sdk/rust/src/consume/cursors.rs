@@ -39,8 +39,8 @@ pub(super) struct Cursors {
     pub(super) accepted_through: Option<Version>,
     /// Set if no cursor may be created.
     pub(super) refusal_of_new: Option<Refusal>,
-    /// In milliseconds; 0 for none.
-    pub(super) lease_of_new: (u64, Expiry),
+    /// For the cursors that it creates.
+    pub(super) new_lease: Lease,
     /// Through this version, the consumer reads rows from before its cursors.
     pub(super) rows_at: Version,
     /// Empty for a reader without cursors, whose starts are only checked.
@@ -54,6 +54,19 @@ pub(super) struct Cursors {
     deleted: Arc<Mutex<BTreeSet<StreamId>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lease {
+    /// 0 for none.
+    pub(super) ms: u64,
+    pub(super) expiry: Expiry,
+}
+
+impl Default for Lease {
+    fn default() -> Self {
+        Self { ms: 0, expiry: Expiry::Hold }
+    }
 }
 
 impl Cursors {
@@ -73,7 +86,7 @@ impl Cursors {
             on_reset: OnReset::Fail,
             accepted_through: None,
             refusal_of_new: None,
-            lease_of_new: (0, Expiry::Hold),
+            new_lease: Lease::default(),
             rows_at: Version::ZERO,
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
@@ -291,7 +304,8 @@ impl Cursors {
                 Some(id) if is_sparse && stream != id.main => Write::UnlessInherited,
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 _ if self.writes.is_some() => Write::Always,
-                _ if self.lease_of_new.1 == Expiry::Drop => Write::Always,
+                // Opening it again renews a lease that would drop it.
+                _ if self.new_lease.expiry == Expiry::Drop => Write::Always,
                 _ => Write::IfChanged,
             };
             Ok(Target { through, snapshot, is_after_trim, write })

@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::{Entry, Kind};
+use common::catalog::{Entry, Fork, Kind};
 use common::internal::KeyCodec;
 use futures_util::{Stream, stream};
 
@@ -43,8 +43,8 @@ pub(super) struct Delivery {
     opened: Version,
     prefix: Option<String>,
     watermarks: Option<Duration>,
-    /// The first deletion of one of its streams. It follows the queued batches.
-    deletion: Option<(StreamId, Version)>,
+    /// Ends the delivery at that version, after the queued batches.
+    failure: Option<(Error, Version)>,
 }
 
 impl Delivery {
@@ -78,7 +78,7 @@ impl Delivery {
             opened: after,
             prefix: None,
             watermarks: None,
-            deletion: None,
+            failure: None,
         }
     }
 
@@ -185,13 +185,12 @@ impl Delivery {
     /// The log's next batch through `version`, or else an empty one at that version.
     async fn next_through(&mut self, version: Version) -> Result<Batch> {
         while self.pulled.is_empty() && self.follower.through < version {
-            self.check_deletion()?;
+            self.check_failure()?;
             let batches = self.follower.next(Some(version)).await?;
             self.accept(batches).await?;
         }
-        if self.pulled.is_empty() && self.deletion.is_some_and(|(_, deletion)| deletion <= version)
-        {
-            self.check_deletion()?;
+        if self.pulled.is_empty() && self.failure.as_ref().is_some_and(|(_, at)| *at <= version) {
+            self.check_failure()?;
         }
         let next = self.pulled.pop_front_if(|batch| batch.version <= version);
         Ok(next.unwrap_or_else(|| Batch::new(version, self.last.1)))
@@ -200,7 +199,7 @@ impl Delivery {
     /// The log's next batch, if it arrives before `deadline`.
     async fn next_until(&mut self, deadline: Option<Duration>) -> Result<Option<Batch>> {
         while self.pulled.is_empty() {
-            self.check_deletion()?;
+            self.check_failure()?;
             let next = self.follower.next(None);
             let batches = match deadline {
                 Some(deadline) => self.cursors.db.until(deadline, "records", next).await.ok(),
@@ -212,10 +211,14 @@ impl Delivery {
         Ok(self.pulled.pop_front())
     }
 
+    fn check_failure(&self) -> Result<()> {
+        self.failure.as_ref().map_or(Ok(()), |(error, _)| Err(error.clone()))
+    }
+
     /// A pull ends at the deletion of its own streams, but a round leaves out the idle ones.
-    fn check_deletion(&self) -> Result<()> {
-        let Some((stream, version)) = self.deletion else { return Ok(()) };
-        Err(Error::new(Code::UnknownStream, format!("stream {stream} was deleted at {version}")))
+    fn fail_at_deletion(&mut self, stream: StreamId, version: Version) {
+        let detail = format!("stream {stream} was deleted at {version}");
+        self.failure.get_or_insert((Error::new(Code::UnknownStream, detail), version));
     }
 
     /// Queues the batches up to the first one that creates a stream that is not read yet. That version is
@@ -230,15 +233,24 @@ impl Delivery {
             let mut described = Vec::new();
             for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
+                let is_salvage =
+                    Fork::from_record(&found.record).is_some_and(|of| !of.is_rollback());
+                if is_salvage && new.is_empty() && !self.tables.is_empty() {
+                    let detail = "the cluster was salvaged, and may have lost rows that were read: discard \
+                                  the tables' rows, and start over";
+                    let error = Error::new(Code::AbandonedVersion, detail);
+                    self.failure.get_or_insert((error, batch.version));
+                    return Ok(());
+                }
                 if entry.is_deletion() && new.is_empty() && self.follower.reads(entry.stream) {
                     match self.cursors.on_deletion {
                         // A position after it would say that the table's rows are discarded (I42).
                         OnDeletion::Fail if self.tables.contains(&entry.stream) => {
-                            self.deletion.get_or_insert((entry.stream, batch.version));
+                            self.fail_at_deletion(entry.stream, batch.version);
                             return Ok(());
                         }
                         OnDeletion::Fail => {
-                            self.deletion.get_or_insert((entry.stream, batch.version));
+                            self.fail_at_deletion(entry.stream, batch.version);
                         }
                         OnDeletion::Continue => {
                             self.tables.remove(&entry.stream);
@@ -285,7 +297,7 @@ impl Delivery {
             let streams = Vec::from_iter(new.into_iter().map(|(stream, _)| stream));
             self.cursors.add(&streams, self.opened, before).await?;
             // A deletion in the same version comes again.
-            self.deletion.take_if(|(_, version)| *version > before);
+            self.failure.take_if(|(_, version)| *version > before);
             self.follower.rewind_with(&streams, before);
         }
         Ok(())

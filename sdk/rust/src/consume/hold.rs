@@ -4,9 +4,10 @@
 
 use core::time::Duration;
 
+use client::internal::TEMPORARY_CURSORS;
 use common::retention::{CURSORS_OF_STREAM_MAX, Expiry};
 
-use super::cursors::Cursors;
+use super::cursors::{Cursors, Lease};
 use super::follower::Starts;
 use crate::{Database, Result, Version, lock};
 
@@ -51,9 +52,9 @@ impl Hold {
         let cursors = match &mut self.cursors {
             Some(cursors) => cursors,
             None => {
-                let name = format!("scan-{:016x}", lock(&self.db.0.rng).next());
+                let name = format!("{TEMPORARY_CURSORS}{:016x}", lock(&self.db.0.rng).next());
                 let mut cursors = Cursors::new(&self.db, &name, self.starts.keys().copied())?;
-                cursors.lease_of_new = (LEASE_MS, Expiry::Drop);
+                cursors.new_lease = Lease { ms: LEASE_MS, expiry: Expiry::Drop };
                 self.cursors.insert(cursors)
             }
         };

@@ -14,7 +14,6 @@ mod page;
 mod positions;
 mod prefix;
 mod pull;
-#[cfg(feature = "connect")]
 mod reader;
 mod reset;
 mod rewind;
@@ -30,8 +29,9 @@ pub(crate) use cursor_writes::Subscriptions;
 pub use feed::{Feed, Update};
 pub use page::{Page, ReadOptions};
 pub use pull::{Pull, PullOptions};
-#[cfg(feature = "connect")]
-pub use reader::{RowChange, TableCheckpointer, TableEvent, TableReader, TableReaderOptions};
+pub use reader::{
+    RowChange, TableCheckpointer, TableEvent, TablePosition, TableReader, TableReaderOptions,
+};
 pub use service::Service;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use common::Refusal;
 use common::catalog::check_name;
 use common::internal::SubscriptionId;
+use common::retention::Expiry;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::annotations::Annotations;
-use super::cursors::{Cursors, Stored};
+use super::cursors::{Cursors, Lease, Stored};
 use super::deleted::{check_deleted, check_replaced, has_loss};
 use super::delivery::Delivery;
 use super::follower::{Starts, resolve};
@@ -35,11 +36,13 @@ pub struct SubscribeOptions {
     skip_deleted_through: Version,
     on_deletion: OnDeletion,
     on_reset: OnReset,
+    /// Whether one that delivers resets opens as [`Opener::Reader`].
+    pub(super) is_remote: bool,
     annotates: bool,
     with_rows: bool,
     trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
-    lease_ms_of_new: u64,
+    new_lease: Lease,
 }
 
 /// Who opens a subscription. That decides what a start after a version does to the cursors.
@@ -70,7 +73,6 @@ pub(super) struct Opened {
 
 /// What the consumer of an annotated subscription without a prefix has before the first batch.
 #[derive(Debug, Default)]
-#[cfg_attr(not(feature = "connect"), expect(dead_code))]
 pub(super) struct Origin {
     /// As of the earliest checkpoint.
     pub(super) schemas: BTreeMap<StreamId, Arc<Schema>>,
@@ -198,7 +200,12 @@ impl Database {
         cursors.on_reset = options.on_reset;
         cursors.check_count(0)?;
         let position = (start, lost);
-        let mut reset = Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position)).await?;
+        let mut reset =
+            Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position, opener)).await?;
+        if reset.is_restore {
+            options.start = Start::Oldest;
+        }
+        let (start, given) = (options.start, options.start.given());
         let mut progress = options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
         reset.drop_cursors(&cursors).await?;
         let is_unseen =
@@ -206,7 +213,7 @@ impl Database {
         let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
         cursors.refusal_of_new = options.refusal_of_new.clone();
-        cursors.lease_of_new.0 = options.lease_ms_of_new;
+        cursors.new_lease = options.new_lease;
         let mut positions =
             open_cursors(&cursors, (start, &reset), opener, latest, &matching, &progress).await?;
         cursors.refusal_of_new = None;
@@ -346,10 +353,10 @@ impl SubscribeOptions {
         Self { refusal_of_new: refusal, ..self }
     }
 
-    /// Gives its new cursors a lease, after which they are overdue, and still retain their records.
+    /// Gives its new cursors a lease, unless `ms` is 0.
     #[doc(hidden)]
-    pub fn lease_of_new_cursors(self, lease_ms: u64) -> Self {
-        Self { lease_ms_of_new: lease_ms, ..self }
+    pub fn lease_of_new_cursors(self, ms: u64, expiry: Expiry) -> Self {
+        Self { new_lease: Lease { ms, expiry }, ..self }
     }
 
     /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.

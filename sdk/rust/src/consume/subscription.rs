@@ -26,7 +26,6 @@ pub struct Subscription {
     streams: Vec<Stream>,
     whole_after: Version,
     begins_unfinished: bool,
-    #[cfg_attr(not(feature = "connect"), expect(dead_code))]
     pub(super) origin: Origin,
 }
 

@@ -12,9 +12,9 @@ use crate::cli::output::Output;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  millrace cluster accept-restore --dir ./data\n\n\
-    After a restore, a table's cursors and Kafka groups are refused, because their consumers\n\
-    may have rows from lost commits. Run this if nothing was lost, or once they have discarded\n\
-    those rows.")]
+    After a restore or salvage, a table's cursors and Kafka groups are refused, because their\n\
+    consumers may have rows from lost commits. Run this if nothing was lost, or once they have\n\
+    discarded those rows.")]
 pub(crate) struct AcceptRestoreArgs {
     #[command(flatten)]
     connect: ConnectArgs,

@@ -35,7 +35,9 @@ pub(super) async fn create(client: &Client, new: NewCursor) -> Result<Cursor> {
     }
     let db = Database::on_client(client.clone(), Limits::default()).await?;
     // A consumer that creates its cursor starts over, also in a table that has replaced another.
-    let options = SubscribeOptions::new().lease_of_new_cursors(new.lease_ms).trust_deletions(true);
+    let options = SubscribeOptions::new()
+        .lease_of_new_cursors(new.lease_ms, Expiry::Hold)
+        .trust_deletions(true);
     db.subscribe_with(name, &[&find_in(&db, client, *stream).await?], options).await?;
     current(client, *stream, name).await
 }

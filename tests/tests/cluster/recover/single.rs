@@ -7,11 +7,14 @@ use common::message::{ReadRows, RowQuery};
 use common::register::{RegisterOp, RegisterOutcome};
 use common::{Code, StreamId, Version};
 use millrace::register::FileRegister;
+use millrace_client::{Config, Database, Start, TablePosition, TableReaderOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{Node, Place, TINY_FILES, files, frames, run, segment_path};
 
 use super::{assert_fails, assert_verifies, corrupt, pulled, recover, stream};
+use crate::sdk::reader::next_commit;
+use crate::sdk::resets::{Replica, options};
 
 const ORDERS: [&str; 3] = ["0:first", "1:second", "2:third"];
 
@@ -146,6 +149,58 @@ fn a_table_with_a_hole_is_not_served() {
         client.handle().read_rows(read).await
     });
     assert_eq!(rows.unwrap_err().code(), Code::Unsupported);
+}
+
+#[test]
+fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let directory = root.path().join("node");
+    let mut node = Node::start(&directory, TINY_FILES);
+    node.cli(&["table", "create", "t"]);
+    node.cli(&["table", "put", "t", "kept", "v"]);
+    run(async {
+        let db = Database::connect(Config::local(&directory)).await.unwrap();
+        let table = db.find("t").await.unwrap();
+        let read = async |options| db.read_tables(&["t"], options).await.unwrap();
+        let mut running = read(TableReaderOptions::new().consumer("running")).await;
+        let mut without_cursor = read(TableReaderOptions::new()).await;
+        let mut copies = ["at-cursor", "by-version"].map(|name| (name, Replica::default()));
+        let mut position = TablePosition::default();
+        for (key, expected) in [("kept", "reset t; t kept=v"), ("lost", "t lost=v")] {
+            if key == "lost" {
+                // It begins another segment.
+                node.kill();
+                node.start_again();
+                node.cli(&["table", "put", "t", key, "v"]);
+            }
+            for reader in [&mut running, &mut without_cursor] {
+                let events;
+                (events, position) = next_commit(reader).await;
+                assert_eq!(events, expected);
+            }
+            for (name, copy) in &mut copies {
+                copy.catch_up(&db, name, &[&table], options()).await.unwrap();
+            }
+        }
+        node.kill();
+        fs::remove_file(segment_path(&directory, frames(&directory).last().unwrap().segment))
+            .unwrap();
+        let _ = recover(&[&directory], &["--accept-loss"]).with_code(0);
+        node.start_again();
+
+        assert_eq!(next_commit(&mut running).await.0, "reset t; t kept=v");
+        assert_eq!(without_cursor.next_event().await.unwrap_err().code(), Code::AbandonedVersion);
+        let mut resumed = read(TableReaderOptions::new().resume(position)).await;
+        assert_eq!(next_commit(&mut resumed).await.0, "reset t; t kept=v");
+        let starts = [Start::Oldest, Start::After(copies[1].1.through)];
+        for ((name, copy), start) in copies.iter_mut().zip(starts) {
+            let options = options().start(start);
+            let error = copy.catch_up(&db, name, &[&table], options.clone()).await.unwrap_err();
+            assert_eq!(error.code(), Code::AbandonedVersion, "{name}: {error}");
+            copy.catch_up(&db, name, &[&table], options.deliver_resets()).await.unwrap();
+            assert_eq!(copy.keys(), "t/kept", "{name}");
+        }
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ use common::internal::{
 use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor};
 use futures_util::future::BoxFuture;
 
-use super::Cursors;
+use super::{Cursors, Lease};
 use crate::consume::OnDeletion;
 use crate::consume::follower::Starts;
 use crate::consume::positions::{Positions, SnapshotCursor};
@@ -215,7 +215,7 @@ impl Cursors {
         for &stream in streams {
             let stored = all[&stream];
             let target @ Target { through, snapshot, is_after_trim, .. } = decide(stream, stored)?;
-            let may_inherit = snapshot.is_none() && !stored.has_lease && self.lease_of_new.0 == 0;
+            let may_inherit = snapshot.is_none() && !stored.has_lease && self.new_lease.ms == 0;
             let inherits = may_inherit && main.is_some_and(|(_, position)| position <= through);
             let accepted_through = match self.prefix_stream() {
                 Some(id) if id == stream => {
@@ -273,8 +273,8 @@ impl Cursors {
         (Target { through, snapshot, write, .. }, tags): (Target, CursorTags),
         main_position: Option<Version>,
     ) -> Result<Option<Change>, Error> {
-        let (lease_ms, expiry) =
-            stored.cursor.map_or(self.lease_of_new, |old| (old.lease_ms, old.expiry));
+        let kept = stored.cursor.map(|old| Lease { ms: old.lease_ms, expiry: old.expiry });
+        let Lease { ms: lease_ms, expiry } = kept.unwrap_or(self.new_lease);
         let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
         let old = match stored.cursor {
             old if write == Write::Drop => {

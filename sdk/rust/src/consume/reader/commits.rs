@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 
-use super::TableEvent;
 use super::options::TableReaderOptions;
 use super::tables::Tables;
+use super::{TableEvent, TablePosition};
 use crate::{Batch, Database, Result, Subscription, Version, lock};
 
 /// A reader that merges versions commits at least this often.
@@ -18,6 +18,7 @@ pub(super) struct Committer {
     subscription: Subscription,
     options: TableReaderOptions,
     tables: Tables,
+    selection: u64,
     /// The version of the last batch.
     position: Version,
     is_partial: bool,
@@ -48,21 +49,22 @@ pub(super) struct Commits {
 }
 
 impl Committer {
-    /// `latest` is a version from before the subscription.
+    /// `latest` has a version from before the subscription.
     pub(super) fn new(
         db: &Database,
         (subscription, tables): (Subscription, Tables),
         options: TableReaderOptions,
-        latest: Version,
+        latest: TablePosition,
     ) -> Self {
         Self {
             db: db.clone(),
             tables,
+            selection: latest.selection,
             position: Version::ZERO,
             is_partial: true,
             is_unfinished: subscription.begins_unfinished(),
             has_news: false,
-            target: options.at.unwrap_or(latest),
+            target: options.at.unwrap_or(latest.version),
             has_reached_target: false,
             skips_to_target: options.starts_empty(),
             is_committing: false,
@@ -150,6 +152,6 @@ impl Committer {
         commits.first.get_or_insert(self.position);
         commits.last = self.position;
         commits.is_complete = self.options.stops && self.has_reached_target;
-        TableEvent::Commit(self.position)
+        TableEvent::Commit(TablePosition { version: self.position, selection: self.selection })
     }
 }

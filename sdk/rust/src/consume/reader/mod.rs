@@ -2,6 +2,7 @@
 
 mod commits;
 mod options;
+mod position;
 mod store;
 mod table;
 mod tables;
@@ -10,14 +11,14 @@ use core::fmt;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use client::internal::Rollback;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use self::commits::{Commits, Committer};
 pub use self::options::TableReaderOptions;
+pub use self::position::TablePosition;
 use self::tables::Tables;
-use super::cursors::Cursors;
-use super::prefix::last_cursors;
 use crate::catalog::Effect;
 use crate::{
     Bytes, Checkpointer, Code, Database, Error, Result, Schema, Stream, StreamId, Version, lock,
@@ -68,8 +69,8 @@ pub enum TableEvent {
         /// They have distinct keys, so their order does not matter.
         changes: Vec<RowChange>,
     },
-    /// The events so far give every table's rows at this version.
-    Commit(Version),
+    /// The events so far give every table's rows at this position's version.
+    Commit(TablePosition),
 }
 
 /// The change of one key's row.
@@ -95,7 +96,7 @@ impl Database {
     /// let mut reader = db.read_tables(&["orders", "items"], options).await?;
     /// while let Some(event) = reader.next_event().await? {
     ///     match event {
-    ///         TableEvent::Commit(version) => reader.checkpoint(version).await?,
+    ///         TableEvent::Commit(position) => reader.checkpoint(position).await?,
     ///         other => println!("{other:?}"),
     ///     }
     /// }
@@ -104,7 +105,7 @@ impl Database {
     pub async fn read_tables(
         &self,
         names: &[&str],
-        options: TableReaderOptions,
+        mut options: TableReaderOptions,
     ) -> Result<TableReader> {
         options.check()?;
         let names =
@@ -113,15 +114,20 @@ impl Database {
         if let Some(stream) = tables.iter().find(|of| !of.is_table()) {
             return Err(Error::new(Code::WrongKind, format!("{:?} is not a table", stream.name)));
         }
+        let selection = options.selection(&names);
+        if let Some(position) = options.position {
+            options.after = Some(self.version_to_resume(position, selection).await?);
+        }
         let (listed, subscribing) = (Vec::from_iter(&tables), options.for_subscription());
         let latest = self.latest_version().await?;
         let new = self.find_new(&tables, &options, latest).await?;
-        let subscription = match &options.consumer {
-            Some(consumer) => self.subscribe_with(consumer, &listed, subscribing).await?,
+        let subscription = match options.cursor_name() {
+            Some(name) => self.subscribe_with(&name, &listed, subscribing).await?,
             None => self.subscribe_read_only(None, &listed, subscribing).await?.0,
         };
         let of_subscription = options.consumer.is_some().then(|| subscription.checkpointer());
         let tables = Tables::new(self, &subscription, &new, &options);
+        let latest = TablePosition { version: latest, selection };
         let committer = Box::new(Committer::new(self, (subscription, tables), options, latest));
         let commits = Arc::clone(&committer.commits);
         let events = stream::try_unfold(committer, |mut committer| async move {
@@ -131,8 +137,15 @@ impl Database {
         Ok(TableReader { events: events.fuse().boxed().into(), checkpointer })
     }
 
-    /// The tables that the caller lacks, beside those that its subscription resets. Fails if it would miss
-    /// the earlier rows of one.
+    /// Zero if the caller's rows may not be those of its selection at that position.
+    async fn version_to_resume(&self, position: TablePosition, selection: u64) -> Result<Version> {
+        let rollback = self.retrying(|| Rollback::find(&self.0.session)).await?;
+        let is_salvaged = rollback.is_some_and(|of| of.has_salvaged(position.version));
+        let is_valid = position.selection == selection && !is_salvaged;
+        Ok(if is_valid { position.version } else { Version::ZERO })
+    }
+
+    /// The tables that the caller lacks, beside those that its subscription resets.
     async fn find_new(
         &self,
         tables: &[Stream],
@@ -148,25 +161,7 @@ impl Database {
             changes => changes?,
         };
         let created = changes.iter().filter(|of| matches!(of.effect, Effect::Created(_)));
-        let created = BTreeSet::from_iter(created.map(|of| of.stream));
-        let Some(consumer) = &options.consumer else { return Ok(created) };
-        let cursors = Cursors::new(self, consumer, tables.iter().map(Stream::id))?;
-        let stored = cursors.stored().await?;
-        let is_unread = |table: &&Stream| stored[&table.id].position.is_none();
-        let Some(table) = tables.iter().filter(is_unread).find(|of| !created.contains(&of.id))
-        else {
-            return Ok(created);
-        };
-        // A consumer without any cursor may have its rows from elsewhere.
-        if tables.iter().all(|of| is_unread(&of)) && last_cursors(&cursors).await?.is_empty() {
-            return Ok(created);
-        }
-        let detail = format!(
-            "consumer {consumer:?} has not read {:?}, so it lacks the rows through {after}: start after \
-             version 0",
-            table.name
-        );
-        Err(Error::new(Code::UnknownCursor, detail))
+        Ok(created.map(|of| of.stream).collect())
     }
 }
 
@@ -177,15 +172,22 @@ impl TableReader {
         let events = self.events.get_mut().expect("it is never locked");
         let failed = || Error::new(Code::Malformed, "the reader has failed; open it again");
         match events.try_next().await? {
-            None if !lock(&self.checkpointer.commits).is_complete => Err(failed()),
+            None if !self.is_complete() => Err(failed()),
             event => Ok(event),
         }
     }
 
     /// Records durably that the consumer has stored a [commit](TableEvent::Commit), so that the cluster may
     /// free what precedes it. A commit from before a restore or a replacement is ignored.
-    pub async fn checkpoint(&self, version: Version) -> Result<()> {
-        self.checkpointer.checkpoint(version).await
+    pub async fn checkpoint(&self, position: TablePosition) -> Result<()> {
+        self.checkpointer.checkpoint(position).await
+    }
+
+    /// Whether a reader that stops has returned its last commit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        lock(&self.checkpointer.commits).is_complete
     }
 
     /// A handle that checkpoints without borrowing the reader.
@@ -197,7 +199,8 @@ impl TableReader {
 
 impl TableCheckpointer {
     /// See [`TableReader::checkpoint`].
-    pub async fn checkpoint(&self, version: Version) -> Result<()> {
+    pub async fn checkpoint(&self, position: TablePosition) -> Result<()> {
+        let version = position.version;
         let Some(subscription) = &self.subscription else {
             return Err(Error::new(Code::Malformed, "a checkpoint needs a consumer"));
         };

@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 
+use common::Refusal;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::TablePosition;
 use crate::{Code, Error, Result, Start, SubscribeOptions, Version};
 
 /// On idle tables, the first commit waits for a watermark.
@@ -15,12 +17,15 @@ const WATERMARK_INTERVAL: Duration = Duration::from_millis(100);
 #[must_use]
 pub struct TableReaderOptions {
     pub(super) consumer: Option<String>,
+    pub(super) position: Option<TablePosition>,
     pub(super) after: Option<Version>,
     pub(super) at: Option<Version>,
     pub(super) has_old_rows: bool,
     pub(super) merges: bool,
     pub(super) stops: bool,
     pub(super) shard: Shard,
+    is_remote: bool,
+    refusal_of_new: Option<Refusal>,
 }
 
 /// The keys of one worker.
@@ -42,7 +47,13 @@ impl TableReaderOptions {
         Self { consumer: Some(name.into()), ..self }
     }
 
-    /// Resumes after a commit that the caller has stored with the rows. After version 0, all rows come first.
+    /// Resumes after a commit that the caller has stored with the rows. If that is of other tables or another
+    /// shard, or a salvage may have lost its rows, every table begins with a reset.
+    pub fn resume(self, position: TablePosition) -> Self {
+        Self { position: Some(position), ..self }
+    }
+
+    /// Gives only the changes after a version, for a caller that does not need the earlier rows.
     pub fn after(self, version: Version) -> Self {
         Self { after: Some(version), ..self }
     }
@@ -69,9 +80,29 @@ impl TableReaderOptions {
         Self { stops: true, ..self }
     }
 
-    /// Reads only the keys of worker `index` of `count`, by their hash. Each worker needs its own consumer.
+    /// Reads only the keys of worker `index` of `count`, by their hash. Its cursors have a
+    /// [name](TableReaderOptions::cursor_name) of their own.
     pub fn shard(self, index: u32, count: u32) -> Self {
         Self { shard: Shard { index, count }, ..self }
+    }
+
+    /// For a caller in another process, which advances the cursors itself. With a refusal, it creates none.
+    #[doc(hidden)]
+    pub fn remote(self, refusal_of_new: Option<Refusal>) -> Self {
+        Self { is_remote: true, refusal_of_new, ..self }
+    }
+
+    /// The name of the reader's cursors: the consumer's, and for a shard a suffix such as `/0-of-4`.
+    #[must_use]
+    pub fn cursor_name(&self) -> Option<String> {
+        let (consumer, Shard { index, count }) = (self.consumer.as_ref()?, self.shard);
+        Some(if count == 1 { consumer.clone() } else { format!("{consumer}/{index}-of-{count}") })
+    }
+
+    /// A hash of the shard and the sorted names. Consumers store it, so it must never change.
+    pub(super) fn selection(&self, names: &[String]) -> u64 {
+        let Shard { index, count } = self.shard;
+        xxh3_64(format!("{index} {count} {}", names.join(" ")).as_bytes())
     }
 
     pub(super) fn check(&self) -> Result<()> {
@@ -80,9 +111,13 @@ impl TableReaderOptions {
             let detail = format!("the shard's index ({index}) must be below its count ({count})");
             return Err(Error::new(Code::Malformed, detail));
         }
-        if self.at.is_some() && (self.after.is_some() || self.consumer.is_some()) {
-            let detail = "at cannot be combined with after or a consumer: read once at that version, and \
-                          then after it";
+        let starts = [self.position.is_some(), self.after.is_some(), self.at.is_some()];
+        if starts.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(Error::new(Code::Malformed, "set only one of resume, after and at"));
+        }
+        if self.at.is_some() && self.consumer.is_some() {
+            let detail =
+                "at cannot be combined with a consumer: read once at that version, and then resume";
             return Err(Error::new(Code::Malformed, detail));
         }
         Ok(())
@@ -94,7 +129,9 @@ impl TableReaderOptions {
     }
 
     pub(super) fn for_subscription(&self) -> SubscribeOptions {
-        let options = SubscribeOptions::new().annotate().watermarks(WATERMARK_INTERVAL);
+        let mut options = SubscribeOptions::new().annotate().watermarks(WATERMARK_INTERVAL);
+        options.is_remote = self.is_remote;
+        let options = options.refuse_new_cursors(self.refusal_of_new.clone());
         match (self.at, self.after, &self.consumer) {
             (Some(version), ..) => options.start(Start::After(version)).with_rows(),
             (_, after, Some(_)) => {
@@ -120,7 +157,9 @@ impl Default for Shard {
 }
 
 #[test]
-fn the_shard_of_a_key_is_frozen() {
+fn the_hashes_of_keys_and_selections_are_frozen() {
+    let names = ["a".to_owned(), "b".to_owned()];
+    assert_eq!(TableReaderOptions::new().shard(1, 2).selection(&names), xxh3_64(b"1 2 a b"));
     let shard_of =
         |key: &str| (0..7).position(|index| Shard { index, count: 7 }.has(key.as_bytes()));
     assert_eq!(["", "[1]", "[2]"].map(shard_of), [4, 4, 0].map(Some));

@@ -1,38 +1,73 @@
 //! A reader's rows, in a B-tree in a temporary file. The file has no name, so it goes with its process.
 
-use std::fs::File;
+use core::sync::atomic::{AtomicU64, Ordering};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Bound;
-use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
 
 use redb::{BackendError, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
+use tempfile::SpooledTempFile;
 
-use crate::{Bytes, Code, Error, Result};
+use crate::{Bytes, Code, Database, Error, Result, lock};
 
-const CACHE_BYTES: usize = 64 << 20;
+/// A smaller file stays in memory.
+const SPOOLED_BYTES_MAX: usize = 2 << 20;
 
 /// It opens the file when it is first used. Its one transaction never commits.
-#[derive(Default)]
-pub(super) struct Store(Option<(WriteTransaction, redb::Database)>);
+pub(super) struct Store {
+    opened: Option<(WriteTransaction, redb::Database)>,
+    size: Arc<FileSize>,
+    /// The size at the last check of the limit.
+    checked_bytes: u64,
+}
 
 /// The rows of one table.
 pub(super) struct Rows<'a>(redb::Table<'a, &'static [u8], &'static [u8]>);
 
 #[derive(Debug)]
-struct TemporaryFile(File);
+struct TemporaryFile(Mutex<SpooledTempFile>, Arc<FileSize>);
+
+/// Counts in the total of the database's readers until it is dropped.
+#[derive(Debug)]
+struct FileSize {
+    db: Database,
+    bytes: AtomicU64,
+}
 
 impl Store {
+    pub(super) fn new(db: &Database) -> Self {
+        let size = Arc::new(FileSize { db: db.clone(), bytes: AtomicU64::default() });
+        Self { opened: None, size, checked_bytes: 0 }
+    }
+
     pub(super) fn rows(&mut self, table: &str) -> Result<Rows<'_>> {
-        let (transaction, _) = match &mut self.0 {
+        self.check_growth()?;
+        let (transaction, _) = match &mut self.opened {
             Some(opened) => opened,
-            none => none.insert(open()?),
+            none => none.insert(open(&self.size)?),
         };
         Ok(Rows(transaction.open_table(TableDefinition::new(table)).map_err(failed)?))
     }
 
     pub(super) fn clear(&mut self, table: &str) -> Result<()> {
-        let Some((transaction, _)) = &self.0 else { return Ok(()) };
+        let Some((transaction, _)) = &self.opened else { return Ok(()) };
         let definition = TableDefinition::<&[u8], &[u8]>::new(table);
         transaction.delete_table(definition).map(drop).map_err(failed)
+    }
+
+    /// Only a file that has grown fails, so that one large reader does not end the others.
+    fn check_growth(&mut self) -> Result<()> {
+        let (shared, bytes) = (&self.size.db.0, self.size.bytes.load(Ordering::Relaxed));
+        let has_grown = bytes > self.checked_bytes.max(SPOOLED_BYTES_MAX as u64);
+        self.checked_bytes = bytes;
+        let total = shared.reader_files_bytes.load(Ordering::Relaxed);
+        let max = shared.limits.reader_files_bytes_max;
+        if has_grown && total > max {
+            let detail =
+                format!("the files of table readers have {total} bytes; the limit is {max}");
+            return Err(Error::new(Code::LimitExceeded, detail));
+        }
+        Ok(())
     }
 }
 
@@ -74,19 +109,21 @@ impl Rows<'_> {
 
 impl StorageBackend for TemporaryFile {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.1.bytes.load(Ordering::Relaxed))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.0.read_exact_at(out, offset)?)
+        self.at(offset, |file| file.read_exact(out))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        Ok(self.0.write_all_at(data, offset)?)
+        self.at(offset, |file| file.write_all(data))
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        Ok(self.0.set_len(length)?)
+        lock(&self.0).set_len(length)?;
+        self.1.set(length);
+        Ok(())
     }
 
     /// Nothing reads it after a crash.
@@ -95,9 +132,35 @@ impl StorageBackend for TemporaryFile {
     }
 }
 
-fn open() -> Result<(WriteTransaction, redb::Database)> {
-    let file = TemporaryFile(tempfile::tempfile().map_err(failed)?);
-    let database = redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(file);
+impl TemporaryFile {
+    fn at(
+        &self,
+        offset: u64,
+        access: impl FnOnce(&mut SpooledTempFile) -> io::Result<()>,
+    ) -> Result<(), BackendError> {
+        let file = &mut *lock(&self.0);
+        file.seek(SeekFrom::Start(offset))?;
+        Ok(access(file)?)
+    }
+}
+
+impl FileSize {
+    fn set(&self, bytes: u64) {
+        let old = self.bytes.swap(bytes, Ordering::Relaxed);
+        self.db.0.reader_files_bytes.fetch_add(bytes.wrapping_sub(old), Ordering::Relaxed);
+    }
+}
+
+impl Drop for FileSize {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+fn open(size: &Arc<FileSize>) -> Result<(WriteTransaction, redb::Database)> {
+    let file = TemporaryFile(SpooledTempFile::new(SPOOLED_BYTES_MAX).into(), Arc::clone(size));
+    let cache_bytes = size.db.0.limits.reader_cache_bytes;
+    let database = redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(file);
     let database = database.map_err(failed)?;
     Ok((database.begin_write().map_err(failed)?, database))
 }

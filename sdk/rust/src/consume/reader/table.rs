@@ -155,8 +155,9 @@ impl Table {
         let Some(schema) = self.schema.as_ref().filter(|of| of.source.is_some()) else {
             return false;
         };
+        let codec = KeyCodec::of_table(Some(schema));
         let fits = |change: &RowChange| {
-            let key = KeyCodec::of_table(Some(schema)).store(change.key.clone());
+            let key = codec.store(change.key.clone());
             key.is_ok_and(|key| {
                 change.row.iter().all(|row| schema.check_row(row).is_ok_and(|own| own == *key))
             })

@@ -52,7 +52,7 @@ impl Tables {
             by_id: all.iter().enumerate().map(|(index, of)| (of.id, index)).collect(),
             changed: (0..all.len()).collect(),
             all,
-            store: Store::default(),
+            store: Store::new(db),
             busy: Vec::new(),
             version: Version::ZERO,
             is_unfinished: false,

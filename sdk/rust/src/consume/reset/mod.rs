@@ -14,6 +14,7 @@ use common::internal::Selector;
 pub(super) use self::resumer::{Resumer, is_reset_due};
 use super::cursors::{Cursors, Stored};
 use super::prefix::lowest_applied;
+use super::subscribe::Opener;
 use crate::{Database, Error, Result, Start, Stream, StreamId, Version};
 
 /// What a subscription does if its consumer may have rows that a table has lost without a record.
@@ -38,7 +39,7 @@ pub(super) struct Reset {
     restarted: BTreeSet<StreamId>,
 }
 
-/// A position that a restore has lost.
+/// A position that a restore or salvage has lost.
 pub(super) struct Lost {
     restored: Version,
     error: Error,
@@ -74,12 +75,22 @@ impl Reset {
         streams: &[&Stream],
         prefix: Option<&str>,
         (start, lost): (Start, Option<Lost>),
+        opener: Opener,
     ) -> Result<Self> {
         let (db, mut reset) = (&cursors.db, Self::default());
         let tables = Vec::from_iter(streams.iter().copied().filter(|of| of.is_table()));
+        let given = start.given();
+        let rollback = match lost.is_none() && !cursors.name().is_empty() && !tables.is_empty() {
+            true => db.retrying(|| Rollback::find(&db.0.session)).await?,
+            false => None,
+        };
+        let lost = match rollback.filter(|of| of.has_salvaged(given)) {
+            Some(rollback) => lost_by_salvage(cursors, &tables, (rollback, given), opener).await?,
+            None => lost,
+        };
         if let Some(Lost { restored, error }) = lost {
             // Nothing takes back the lost records of a plain stream.
-            if tables.len() < streams.len() {
+            if tables.len() < streams.len() || cursors.on_reset == OnReset::Fail {
                 return Err(error);
             }
             tables.iter().for_each(|table| reset.restart(table));
@@ -91,20 +102,15 @@ impl Reset {
             reset.is_restore = true;
             return Ok(reset);
         }
-        let given = start.given();
         // It has stored no version yet, or that of a reset. Compaction may have trimmed the first records.
         if cursors.on_reset == OnReset::Deliver && start == Start::After(Version::ZERO) {
             tables.iter().for_each(|table| reset.restart(table));
         }
         let has_cursors = given == Version::ZERO && !cursors.name().is_empty();
-        let rollback = match has_cursors && !tables.is_empty() {
-            true => db.retrying(|| Rollback::find(&db.0.session)).await?,
-            false => None,
-        };
         let needs_stored = rollback.is_some() || cursors.on_reset == OnReset::Deliver;
         let stored =
             if has_cursors && needs_stored { cursors.stored().await? } else { BTreeMap::new() };
-        if let Some(rollback) = rollback {
+        if let Some(rollback) = rollback.filter(|_| has_cursors) {
             for table in tables.iter().filter(|of| stored[&of.id].is_restored(rollback)) {
                 match cursors.on_reset {
                     OnReset::Fail => {
@@ -208,6 +214,23 @@ impl Reset {
         }
         Ok(())
     }
+}
+
+/// A salvage abandons no version. So only a cursor that was written since shows that the consumer has started
+/// over, and a running one has not.
+async fn lost_by_salvage(
+    cursors: &Cursors,
+    tables: &[&Stream],
+    (rollback, position): (Rollback, Version),
+    opener: Opener,
+) -> Result<Option<Lost>> {
+    let stored = cursors.stored().await?;
+    let is_stale =
+        |of: Stored| opener == Opener::Itself || of.position.is_none() || of.is_restored(rollback);
+    Ok(tables.iter().find(|of| is_stale(stored[&of.id])).map(|table| Lost {
+        restored: position,
+        error: rollback.refusal(cursors.name(), &table.name).into(),
+    }))
 }
 
 /// The deletions and names of the tables under `prefix` that were deleted after a version.

@@ -46,7 +46,8 @@ impl Resumer {
         listed: &[&Stream],
         options: SubscribeOptions,
     ) -> Result<Subscription> {
-        let (opened, began) = open(db, consumer, listed, &options, Opener::Consumer).await?;
+        let opener = if options.is_remote { Opener::Reader } else { Opener::Consumer };
+        let (opened, began) = open(db, consumer, listed, &options, opener).await?;
         let mut told = Told::default();
         told.streams.extend(opened.streams.iter().map(Stream::id));
         told.note_opened(&opened);
