@@ -34,10 +34,10 @@ os.chdir(os.path.dirname(__file__))
 OBSERVER = f"""
 checkpoint = millrace.TableReader.checkpoint
 
-def observe(reader, version):
+def observe(reader, position):
     sums = (f"(SELECT coalesce(sum({{n}}), 0) FROM m.pgbench_{{name}})" for name, n in {SUMS}.items())
-    print("commit", version, *duck.sql("SELECT " + ", ".join(sums)).fetchall()[0], flush=True)
-    checkpoint(reader, version)
+    print("commit", position.split("-")[0], *duck.sql("SELECT " + ", ".join(sums)).fetchall()[0], flush=True)
+    checkpoint(reader, position)
 
 millrace.TableReader.checkpoint = observe
 """
@@ -124,7 +124,7 @@ def copy_captured(context: Context, node: Millrace, frontend: Frontend) -> None:
     source, directory = Postgres(context), context.subdirectory("captured")
     write_client(directory / "data", node, frontend.identity)
     script = re.sub("(?m)^tables = .*", 'tables = ["public.items"]', guide_program())
-    script = script.replace('"duckdb", after', '"captured", once=True, old_rows=bool(sys.argv[1]), after')
+    script = script.replace('"duckdb", resume', '"captured", once=True, old_rows=bool(sys.argv[1]), resume')
     (directory / "copy_tables.py").write_text(PRELUDE + script)
     for index, change in enumerate(SOURCE_CHANGES):
         source.sql(change)

@@ -268,7 +268,7 @@ impl Database {
         let connection = self.0.connection().clone();
         self.0.call(|db| async move {
             let names = Vec::from_iter(names.iter().map(String::as_str));
-            let reader = db.read_tables(&names, terms.into()).await?;
+            let reader = db.read_tables(&names, terms.try_into()?).await?;
             Ok(TableReader::new(&connection, reader))
         })
     }

@@ -12,7 +12,7 @@ use crate::consume::{SchemaFields, Taken, schema_fields, within};
 use crate::convert::{Result, Timeout};
 use crate::rows::{Part, Rows};
 
-/// Its kind, table, version and schema, and then its keys, rows and old rows.
+/// Its kind, table or position, version and schema, and then its keys, rows and old rows.
 type EventFields = (&'static str, String, u64, Option<SchemaFields>, Vec<Rows>);
 
 #[pyclass(frozen, module = "millrace._native")]
@@ -22,6 +22,7 @@ pub(crate) struct TableReader(Exclusive<sdk::TableReader>, Handle<sdk::TableChec
 #[pyo3(from_item_all)]
 pub(crate) struct ReaderTerms {
     consumer: Option<String>,
+    resume: Option<String>,
     after: Option<u64>,
     at: Option<u64>,
     old_rows: bool,
@@ -39,8 +40,9 @@ impl TableReader {
         Ok(Call::new(self.0.connection(), within(timeout, next)))
     }
 
-    fn checkpoint(&self, version: u64) -> Result<Call> {
-        self.1.call(|cursors| async move { Ok(cursors.checkpoint(Version(version)).await?) })
+    fn checkpoint(&self, position: &str) -> Result<Call> {
+        let position = position.parse()?;
+        self.1.call(|cursors| async move { Ok(cursors.checkpoint(position).await?) })
     }
 
     fn close(&self) {
@@ -55,22 +57,26 @@ impl TableReader {
     }
 }
 
-impl From<ReaderTerms> for TableReaderOptions {
-    fn from(terms: ReaderTerms) -> Self {
+impl TryFrom<ReaderTerms> for TableReaderOptions {
+    type Error = sdk::Error;
+
+    fn try_from(terms: ReaderTerms) -> sdk::Result<Self> {
+        let position = terms.resume.map(|text| text.parse()).transpose()?;
         let options = Self::new().shard(terms.shard.0, terms.shard.1);
         let options = terms.consumer.into_iter().fold(options, Self::consumer);
+        let options = position.into_iter().fold(options, Self::resume);
         let options = terms.after.map(Version).into_iter().fold(options, Self::after);
         let options = terms.at.map(Version).into_iter().fold(options, Self::at);
         let options = if terms.old_rows { options.old_rows() } else { options };
         let options = if terms.merge { options.merge() } else { options };
-        if terms.once { options.once() } else { options }
+        Ok(if terms.once { options.once() } else { options })
     }
 }
 
 fn event_fields(event: TableEvent) -> EventFields {
     let (kind, table, schema, changes) = match event {
-        TableEvent::Commit(version) => {
-            return ("commit", String::new(), version.0, None, Vec::new());
+        TableEvent::Commit(position) => {
+            return ("commit", position.to_string(), position.version().0, None, Vec::new());
         }
         TableEvent::Reset { table, schema, .. } => ("reset", table, schema, Vec::new()),
         TableEvent::Alter { table, schema, .. } => ("alter", table, Some(schema), Vec::new()),

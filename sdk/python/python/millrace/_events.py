@@ -59,8 +59,9 @@ class Changes:
 
 @dataclass(frozen=True)
 class Commit:
-    """The events so far give every table's rows at this version."""
+    """The events so far give every table's rows at `version`. Store `position` with them, to resume."""
 
+    position: str
     version: int
 
 
@@ -70,7 +71,7 @@ Event: TypeAlias = Reset | Alter | Changes | Commit
 def decode_event(fields: _native._Event) -> Event:
     kind, table, version, schema, parts = fields
     if kind == "commit":
-        return Commit(version)
+        return Commit(table, version)
     if kind == "changes":
         return Changes(table, *parts)
     if kind == "alter" and schema is not None:

@@ -3,39 +3,26 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import closing, suppress
 
 from .. import _native
 from .._errors import ClosedError
 from .._results import Batch, Decoder, Update
 from ._calls import Closing, complete, wait
+from ._reading import Reading
 from ._transaction import Runner
 
 
-class Pull(Closing, AsyncIterator[Batch]):
+class Pull(Reading["_native._Batch", Batch]):
     """An iterator over whole versions. It waits through failovers and outages.
 
     After a start at the oldest records, `trimmed_streams` names the streams whose earlier records are gone.
     """
 
-    # A signal handler can raise after any call. So the outermost frame of each read holds the batch in
-    # `taken` and puts it back on any exception, and a batch moves between the lists without a call.
-
     def __init__(self, reader: _native.Reader, decode: Decoder, trimmed: tuple[str, ...] = ()) -> None:
-        self._reader, self._decode = reader, decode
+        super().__init__(reader.next_batch, reader.close, decode)
         self.trimmed_streams = trimmed
-        self._unread: list[_native._Batch] = []
-
-    async def __anext__(self) -> Batch:
-        taken: list[_native._Batch] = []
-        try:
-            if batch := await self._take(None, taken):
-                return batch
-        except BaseException:
-            self._unread[:0] = taken
-            raise
-        raise StopAsyncIteration
 
     async def next_batch(self, timeout: float | None = None) -> Batch | None:
         """The next version, or None at the end. A timeout, cancellation or interrupt loses nothing."""
@@ -45,17 +32,6 @@ class Pull(Closing, AsyncIterator[Batch]):
         except BaseException:
             self._unread[:0] = taken
             raise
-
-    def close(self) -> None:
-        """Stops reading. Waiting and later reads raise `ClosedError`."""
-        self._reader.close()
-        self._unread.clear()
-
-    async def _take(self, timeout: float | None, taken: list[_native._Batch]) -> Batch | None:
-        taken[:], self._unread[:1] = self._unread[:1], []
-        if not taken:
-            await wait(self._reader.next_batch(timeout, taken))
-        return self._decode(taken[0]) if taken else None
 
 
 class Subscription(Pull):

@@ -219,6 +219,7 @@ class Database(Runner, Closing):
         tables: str | Table | Iterable[str | Table],
         *,
         consumer: str | None = None,
+        resume: str | None = None,
         after: int | None = None,
         at: int | None = None,
         old_rows: bool = False,
@@ -229,7 +230,8 @@ class Database(Runner, Closing):
         """Reads the rows of tables at one version, and then their changes in whole transactions.
 
         `consumer` resumes after its last checkpoint, and follows tables through replacements and restores.
-        `after` resumes after a commit that you have stored with the rows; after 0, all rows come first.
+        `resume` is the position of a commit that you have stored with the rows, or "" to get all rows first.
+        `after` gives only the changes after a version.
         `at` begins with the rows at an earlier version. `old_rows` adds the rows that changes replace.
         `merge` joins the pending versions into one commit. `once` ends when it has caught up.
         `shard` is a worker's index and the number of workers; it then reads only that worker's keys.
@@ -238,7 +240,7 @@ class Database(Runner, Closing):
         names = [table.name if isinstance(table, Table) else table for table in listed]
         for name, value in (("after", after), ("at", at), ("shard", min(shard))):
             check_not_negative(name, value)
-        terms = {"consumer": consumer, "after": after, "at": at, "shard": tuple(shard)}
+        terms = {"consumer": consumer, "resume": resume, "after": after, "at": at, "shard": tuple(shard)}
         choices = {"old_rows": old_rows, "merge": merge, "once": once}
         return TableReader(await wait(self._handle.read_tables(names, {**terms, **choices})))
 
