@@ -57,16 +57,8 @@ type responses = grpc.ServerStreamingClient[pb.PullResponse]
 
 // attempt returns nil at the end of the pull, and when the caller leaves its loop.
 func (p *pull) attempt(ctx context.Context, node stub) (failure *Error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	silent := &Error{Code: "timed_out", Detail: "the node has stopped responding", Retryable: true}
-	timer := time.AfterFunc(p.retry.attemptTimeout(), func() { cancel(silent) })
-	defer func() {
-		if failure != nil && failure.Code == "transport" && context.Cause(ctx) == silent {
-			failure = silent
-		}
-		timer.Stop()
-		cancel(nil)
-	}()
+	ctx, timer, end := watchSilence(ctx, p.retry.attemptTimeout())
+	defer func() { failure = end(failure) }()
 	stream, err := node.Pull(ctx, p.request)
 	if err != nil {
 		return classify(err, nil, p.request)

@@ -138,3 +138,19 @@ func (r *retries) pause(ctx context.Context, failure *Error) bool {
 	}
 	return failure.Retryable && r.attemptTimeout() > 0
 }
+
+// watchSilence cancels a streaming call when the timer fires. Its last result ends the call, and returns the
+// failure to report.
+func watchSilence(ctx context.Context, wait time.Duration) (context.Context, *time.Timer, func(*Error) *Error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	silent := &Error{Code: "timed_out", Detail: "the node has stopped responding", Retryable: true}
+	timer := time.AfterFunc(wait, func() { cancel(silent) })
+	return ctx, timer, func(failure *Error) *Error {
+		if failure != nil && failure.Code == "transport" && context.Cause(ctx) == silent {
+			failure = silent
+		}
+		timer.Stop()
+		cancel(nil)
+		return failure
+	}
+}

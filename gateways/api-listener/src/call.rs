@@ -207,11 +207,11 @@ impl Connection {
             Some(login) => login,
             None => Arc::new(Unrestricted),
         };
-        if method == Method::Pull {
+        if method.streams() {
             // Only the node's limit applies, because a client may read its pulls in turn.
             let caller =
                 Arc::new(self.service.version_budget.for_connection().charge(0).meter(caller));
-            let open = gateway.call_pull(caller, encoding, body);
+            let open = gateway.call_streaming(caller, method, encoding, body);
             return Box::pin(self.pull(login, open)).await.map(Reply::Stream);
         }
         let caller = charge.meter(caller);

@@ -30,15 +30,19 @@ macro_rules! methods {
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Method {
             Pull,
+            ReadTables,
             $($name,)*
         }
 
         /// In the order of [`Method`], with the gRPC name and the JSON route.
-        const METHODS: &[(Method, &str, &str)] =
-            &[(Method::Pull, "Pull", "pull"), $((Method::$name, stringify!($name), $route),)*];
+        const METHODS: &[(Method, &str, &str)] = &[
+            (Method::Pull, "Pull", "pull"),
+            (Method::ReadTables, "ReadTables", "read-tables"),
+            $((Method::$name, stringify!($name), $route),)*
+        ];
 
         impl Gateway {
-            /// Any call but a pull. Check [`Encoding::decoded_bytes`] first.
+            /// Any call with one response. Check [`Encoding::decoded_bytes`] first.
             pub async fn call(
                 &self,
                 caller: &dyn Caller,
@@ -47,7 +51,7 @@ macro_rules! methods {
                 body: Bytes,
             ) -> Result<Bytes> {
                 match method {
-                    Method::Pull => unreachable!("a pull has several responses"),
+                    Method::Pull | Method::ReadTables => unreachable!("{method:?} has several responses"),
                     $(Method::$name => {
                         let response = Box::pin(self.$handler(caller, encoding.decode(body)?)).await?;
                         Ok(encoding.encode(&response))
@@ -75,13 +79,18 @@ methods! {
 }
 
 impl Gateway {
-    /// Like [`Gateway::call`], for a pull.
-    pub async fn call_pull(
+    /// Like [`Gateway::call`], for a method that [streams](Method::streams).
+    pub async fn call_streaming(
         &self,
         caller: Arc<dyn Caller>,
+        method: Method,
         encoding: Encoding,
         body: Bytes,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        if method == Method::ReadTables {
+            let responses = Box::pin(self.read_tables(caller, encoding.decode(body)?)).await?;
+            return Ok(responses.map_ok(move |response| encoding.encode(&response)).boxed());
+        }
         let responses = Box::pin(self.pull(caller, encoding.decode(body)?)).await?;
         Ok(responses.map_ok(move |response| encoding.encode(&response)).boxed())
     }
@@ -94,6 +103,11 @@ impl Method {
             Encoding::Json => path.strip_prefix("/v1/") == Some(route),
         });
         Some(found?.0)
+    }
+
+    /// Whether it has several responses.
+    pub const fn streams(self) -> bool {
+        matches!(self, Self::Pull | Self::ReadTables)
     }
 
     /// As in gRPC.

@@ -11,12 +11,16 @@ use millrace_client::{Code, Database, Limits, Result, Stream, Table, Version};
 
 use crate::counters::Adds;
 use crate::read_slots::ReadSlots;
+use crate::read_tables::Readers;
 use crate::scans::PagedScans;
 
 /// Memory for one table, and for all. Other tables are read from the nodes that serve them.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 const TABLES_BYTES_MAX: usize = 256 << 20;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The system caches the files of table readers too.
+const READER_CACHE_BYTES: usize = 2 << 20;
+const READER_FILES_BYTES_MAX: u64 = 16 << 30;
 /// A version stays readable for so many conflict windows.
 const HISTORY_WINDOWS: u64 = 6;
 /// Names that are cached.
@@ -25,6 +29,7 @@ const NAMES_MAX: usize = 100_000;
 pub struct Gateway {
     pub(crate) db: Database,
     pub(crate) read_slots: ReadSlots,
+    pub(crate) readers: Readers,
     pub(crate) adds: Adds,
     state: Mutex<State>,
 }
@@ -44,6 +49,8 @@ impl Gateway {
     pub fn limits(knobs: &Knobs) -> Limits {
         let mut limits = Limits::default();
         limits.table_bytes_max = TABLE_BYTES_MAX;
+        limits.reader_cache_bytes = READER_CACHE_BYTES;
+        limits.reader_files_bytes_max = READER_FILES_BYTES_MAX;
         limits.history_versions = HISTORY_WINDOWS * knobs.life_versions;
         limits
     }
@@ -52,6 +59,7 @@ impl Gateway {
         Self {
             db,
             read_slots: ReadSlots::default(),
+            readers: Readers::default(),
             adds: Adds::default(),
             state: Mutex::default(),
         }

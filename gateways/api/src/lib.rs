@@ -24,6 +24,7 @@ mod outcome;
 mod pull;
 mod read;
 mod read_slots;
+mod read_tables;
 mod records;
 mod scans;
 mod schemas;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use common::catalog::Kind;
 use common::internal::{LOOKUP_STREAMS_MAX, Selector};
+use common::retention::Expiry;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use millrace_client::gateway::incomplete_topics;
@@ -27,7 +28,7 @@ use crate::v1::{self, PullRequest, PullResponse};
 use crate::{Caller, Gateway, Permission, malformed};
 
 /// A response ends with the record that exceeds this size, or its share of a small memory budget.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// While a pull skips records, clients must not take its node for dead.
 const SKIP_SILENCE_MAX: Duration = Duration::from_secs(1);
 const DEFAULT_WATERMARK_MS: u32 = 1000;
@@ -115,6 +116,10 @@ impl Gateway {
                 strict_token.is_some() && (consumer.is_none() || request.prefix.is_some()),
             )
             .refuse_new_cursors(consumer.and_then(|name| caller.admit_cursors(name).err()));
+        let options = match request.lease_ms {
+            0 => options,
+            ms => options.lease_of_new_cursors(ms, Expiry::Drop),
+        };
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let options = if request.continue_after_deletions {
             options.continue_after_deletions()

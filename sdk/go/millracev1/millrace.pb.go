@@ -1539,7 +1539,9 @@ type PullRequest struct {
 	// Sets `schemas` and `unfinished` even if no stream has a schema when the pull begins.
 	Annotate bool `protobuf:"varint,13,opt,name=annotate,proto3" json:"annotate,omitempty"`
 	// Begins with the rows that each table has at the start, in `partial` responses.
-	WithRows      bool `protobuf:"varint,14,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
+	WithRows bool `protobuf:"varint,14,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
+	// The consumer's new cursors are dropped if AdvanceCursor is not called for so long. Default: never.
+	LeaseMs       uint64 `protobuf:"varint,15,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1670,6 +1672,13 @@ func (x *PullRequest) GetWithRows() bool {
 		return x.WithRows
 	}
 	return false
+}
+
+func (x *PullRequest) GetLeaseMs() uint64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
 }
 
 // One version, or a part of it. The first response has no records: it gives the start and the streams.
@@ -1849,6 +1858,443 @@ func (x *PullResponse) GetWithRows() bool {
 	return false
 }
 
+// Set at most one of `resume`, `after` and `at`. Without them, it resumes at the consumer's cursors, or else
+// begins with the latest rows. See docs/src/reader.md.
+type ReadTablesRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Tables []string               `protobuf:"bytes,1,rep,name=tables,proto3" json:"tables,omitempty"`
+	// Retains what it has yet to read, and follows the tables through replacements and restores. Only
+	// AdvanceCursor advances its cursors.
+	Consumer string `protobuf:"bytes,2,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	// The position of a commit that the caller has stored with its rows. If it is empty, all rows come first.
+	Resume *string `protobuf:"bytes,3,opt,name=resume,proto3,oneof" json:"resume,omitempty"`
+	// Gives only the changes after this version.
+	After *uint64 `protobuf:"varint,4,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	// Begins with the rows at this version. It excludes a consumer.
+	At *uint64 `protobuf:"varint,5,opt,name=at,proto3,oneof" json:"at,omitempty"`
+	// Waits for new transactions instead of ending when it has caught up.
+	Follow bool `protobuf:"varint,6,opt,name=follow,proto3" json:"follow,omitempty"`
+	// Sets `old_row`.
+	OldRows bool `protobuf:"varint,7,opt,name=old_rows,json=oldRows,proto3" json:"old_rows,omitempty"`
+	// Joins the pending versions into one commit, with only each key's last change.
+	Merge bool `protobuf:"varint,8,opt,name=merge,proto3" json:"merge,omitempty"`
+	// Only the keys of one of `shard_count` workers. Default: 0 of 1.
+	ShardIndex    uint32  `protobuf:"varint,9,opt,name=shard_index,json=shardIndex,proto3" json:"shard_index,omitempty"`
+	ShardCount    *uint32 `protobuf:"varint,10,opt,name=shard_count,json=shardCount,proto3,oneof" json:"shard_count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadTablesRequest) Reset() {
+	*x = ReadTablesRequest{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadTablesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadTablesRequest) ProtoMessage() {}
+
+func (x *ReadTablesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadTablesRequest.ProtoReflect.Descriptor instead.
+func (*ReadTablesRequest) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ReadTablesRequest) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *ReadTablesRequest) GetConsumer() string {
+	if x != nil {
+		return x.Consumer
+	}
+	return ""
+}
+
+func (x *ReadTablesRequest) GetResume() string {
+	if x != nil && x.Resume != nil {
+		return *x.Resume
+	}
+	return ""
+}
+
+func (x *ReadTablesRequest) GetAfter() uint64 {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return 0
+}
+
+func (x *ReadTablesRequest) GetAt() uint64 {
+	if x != nil && x.At != nil {
+		return *x.At
+	}
+	return 0
+}
+
+func (x *ReadTablesRequest) GetFollow() bool {
+	if x != nil {
+		return x.Follow
+	}
+	return false
+}
+
+func (x *ReadTablesRequest) GetOldRows() bool {
+	if x != nil {
+		return x.OldRows
+	}
+	return false
+}
+
+func (x *ReadTablesRequest) GetMerge() bool {
+	if x != nil {
+		return x.Merge
+	}
+	return false
+}
+
+func (x *ReadTablesRequest) GetShardIndex() uint32 {
+	if x != nil {
+		return x.ShardIndex
+	}
+	return 0
+}
+
+func (x *ReadTablesRequest) GetShardCount() uint32 {
+	if x != nil && x.ShardCount != nil {
+		return *x.ShardCount
+	}
+	return 0
+}
+
+// One field is set. A response without any shows that the node is alive, after a second of silence.
+type ReadTablesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Discard the table's rows. All that it has at the next commit follow, each once.
+	ResetTable *TableDefinition `protobuf:"bytes,1,opt,name=reset_table,json=resetTable,proto3,oneof" json:"reset_table,omitempty"`
+	// The table keeps its rows, and has more columns or wider types.
+	AlterTable *TableDefinition `protobuf:"bytes,2,opt,name=alter_table,json=alterTable,proto3,oneof" json:"alter_table,omitempty"`
+	Changes    *TableChanges    `protobuf:"bytes,3,opt,name=changes,proto3,oneof" json:"changes,omitempty"`
+	// The responses so far give every table's rows. If the call fails, discard those after the last commit.
+	Commit        *TableCommit `protobuf:"bytes,4,opt,name=commit,proto3,oneof" json:"commit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadTablesResponse) Reset() {
+	*x = ReadTablesResponse{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadTablesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadTablesResponse) ProtoMessage() {}
+
+func (x *ReadTablesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadTablesResponse.ProtoReflect.Descriptor instead.
+func (*ReadTablesResponse) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ReadTablesResponse) GetResetTable() *TableDefinition {
+	if x != nil {
+		return x.ResetTable
+	}
+	return nil
+}
+
+func (x *ReadTablesResponse) GetAlterTable() *TableDefinition {
+	if x != nil {
+		return x.AlterTable
+	}
+	return nil
+}
+
+func (x *ReadTablesResponse) GetChanges() *TableChanges {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ReadTablesResponse) GetCommit() *TableCommit {
+	if x != nil {
+		return x.Commit
+	}
+	return nil
+}
+
+type TableDefinition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Table string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// Of a typed table.
+	Schema        *Schema `protobuf:"bytes,2,opt,name=schema,proto3,oneof" json:"schema,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableDefinition) Reset() {
+	*x = TableDefinition{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableDefinition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableDefinition) ProtoMessage() {}
+
+func (x *TableDefinition) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableDefinition.ProtoReflect.Descriptor instead.
+func (*TableDefinition) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *TableDefinition) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *TableDefinition) GetSchema() *Schema {
+	if x != nil {
+		return x.Schema
+	}
+	return nil
+}
+
+type TableChanges struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Table string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
+	// Their keys are distinct.
+	Rows          []*RowChange `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableChanges) Reset() {
+	*x = TableChanges{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableChanges) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableChanges) ProtoMessage() {}
+
+func (x *TableChanges) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableChanges.ProtoReflect.Descriptor instead.
+func (*TableChanges) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *TableChanges) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *TableChanges) GetRows() []*RowChange {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+type RowChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// Missing if the key has no row now.
+	Row           []byte `protobuf:"bytes,2,opt,name=row,proto3,oneof" json:"row,omitempty"`
+	OldRow        []byte `protobuf:"bytes,3,opt,name=old_row,json=oldRow,proto3,oneof" json:"old_row,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RowChange) Reset() {
+	*x = RowChange{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RowChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RowChange) ProtoMessage() {}
+
+func (x *RowChange) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RowChange.ProtoReflect.Descriptor instead.
+func (*RowChange) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *RowChange) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *RowChange) GetRow() []byte {
+	if x != nil {
+		return x.Row
+	}
+	return nil
+}
+
+func (x *RowChange) GetOldRow() []byte {
+	if x != nil {
+		return x.OldRow
+	}
+	return nil
+}
+
+type TableCommit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For `resume`.
+	Position string `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
+	Version  uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// With a consumer: the name for AdvanceCursor and DeleteCursor. Each shard has its own.
+	Cursor string `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The last response of a call without `follow`. One that ends before it was interrupted.
+	Done          bool `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableCommit) Reset() {
+	*x = TableCommit{}
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableCommit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableCommit) ProtoMessage() {}
+
+func (x *TableCommit) ProtoReflect() protoreflect.Message {
+	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableCommit.ProtoReflect.Descriptor instead.
+func (*TableCommit) Descriptor() ([]byte, []int) {
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *TableCommit) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+func (x *TableCommit) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *TableCommit) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
+func (x *TableCommit) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
 type StreamSchema struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Stream        string                 `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
@@ -1859,7 +2305,7 @@ type StreamSchema struct {
 
 func (x *StreamSchema) Reset() {
 	*x = StreamSchema{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1871,7 +2317,7 @@ func (x *StreamSchema) String() string {
 func (*StreamSchema) ProtoMessage() {}
 
 func (x *StreamSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[20]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1884,7 +2330,7 @@ func (x *StreamSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamSchema.ProtoReflect.Descriptor instead.
 func (*StreamSchema) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{20}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StreamSchema) GetStream() string {
@@ -1920,7 +2366,7 @@ type Schema struct {
 
 func (x *Schema) Reset() {
 	*x = Schema{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1932,7 +2378,7 @@ func (x *Schema) String() string {
 func (*Schema) ProtoMessage() {}
 
 func (x *Schema) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[21]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1945,7 +2391,7 @@ func (x *Schema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schema.ProtoReflect.Descriptor instead.
 func (*Schema) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{21}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Schema) GetColumns() []*Column {
@@ -2002,7 +2448,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2460,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[22]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2473,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{22}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Column) GetName() string {
@@ -2068,7 +2514,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2526,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[23]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2539,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{23}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Record) GetStream() string {
@@ -2166,7 +2612,7 @@ type AdvanceCursorRequest struct {
 
 func (x *AdvanceCursorRequest) Reset() {
 	*x = AdvanceCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2624,7 @@ func (x *AdvanceCursorRequest) String() string {
 func (*AdvanceCursorRequest) ProtoMessage() {}
 
 func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[24]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2637,7 @@ func (x *AdvanceCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceCursorRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{24}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AdvanceCursorRequest) GetConsumer() string {
@@ -2234,7 +2680,7 @@ type DeleteCursorRequest struct {
 
 func (x *DeleteCursorRequest) Reset() {
 	*x = DeleteCursorRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2692,7 @@ func (x *DeleteCursorRequest) String() string {
 func (*DeleteCursorRequest) ProtoMessage() {}
 
 func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[25]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2705,7 @@ func (x *DeleteCursorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCursorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCursorRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{25}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DeleteCursorRequest) GetConsumer() string {
@@ -2295,7 +2741,7 @@ type CreateStreamRequest struct {
 
 func (x *CreateStreamRequest) Reset() {
 	*x = CreateStreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2753,7 @@ func (x *CreateStreamRequest) String() string {
 func (*CreateStreamRequest) ProtoMessage() {}
 
 func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[26]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2766,7 @@ func (x *CreateStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateStreamRequest.ProtoReflect.Descriptor instead.
 func (*CreateStreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{26}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CreateStreamRequest) GetName() string {
@@ -2354,7 +2800,7 @@ type SetSchemaRequest struct {
 
 func (x *SetSchemaRequest) Reset() {
 	*x = SetSchemaRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2812,7 @@ func (x *SetSchemaRequest) String() string {
 func (*SetSchemaRequest) ProtoMessage() {}
 
 func (x *SetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[27]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2825,7 @@ func (x *SetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*SetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{27}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetSchemaRequest) GetName() string {
@@ -2411,7 +2857,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2869,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[28]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2882,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{28}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetRetentionRequest) GetName() string {
@@ -2483,7 +2929,7 @@ type StreamRequest struct {
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2941,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[29]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2954,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{29}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StreamRequest) GetName() string {
@@ -2529,7 +2975,7 @@ type Stream struct {
 
 func (x *Stream) Reset() {
 	*x = Stream{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2987,7 @@ func (x *Stream) String() string {
 func (*Stream) ProtoMessage() {}
 
 func (x *Stream) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[30]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +3000,7 @@ func (x *Stream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stream.ProtoReflect.Descriptor instead.
 func (*Stream) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{30}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Stream) GetName() string {
@@ -2594,7 +3040,7 @@ type DescribeStreamResponse struct {
 
 func (x *DescribeStreamResponse) Reset() {
 	*x = DescribeStreamResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +3052,7 @@ func (x *DescribeStreamResponse) String() string {
 func (*DescribeStreamResponse) ProtoMessage() {}
 
 func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[31]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +3065,7 @@ func (x *DescribeStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeStreamResponse.ProtoReflect.Descriptor instead.
 func (*DescribeStreamResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{31}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DescribeStreamResponse) GetStream() *Stream {
@@ -2684,7 +3130,7 @@ type Retention struct {
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +3142,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[32]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +3155,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{32}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Retention) GetAgeMs() uint64 {
@@ -2750,7 +3196,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +3208,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[33]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +3221,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{33}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Cursor) GetConsumer() string {
@@ -2803,7 +3249,7 @@ type ListStreamsRequest struct {
 
 func (x *ListStreamsRequest) Reset() {
 	*x = ListStreamsRequest{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +3261,7 @@ func (x *ListStreamsRequest) String() string {
 func (*ListStreamsRequest) ProtoMessage() {}
 
 func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[34]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +3274,7 @@ func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsRequest.ProtoReflect.Descriptor instead.
 func (*ListStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{34}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListStreamsRequest) GetPrefix() string {
@@ -2856,7 +3302,7 @@ type ListStreamsResponse struct {
 
 func (x *ListStreamsResponse) Reset() {
 	*x = ListStreamsResponse{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +3314,7 @@ func (x *ListStreamsResponse) String() string {
 func (*ListStreamsResponse) ProtoMessage() {}
 
 func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[35]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +3327,7 @@ func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsResponse.ProtoReflect.Descriptor instead.
 func (*ListStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{35}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListStreamsResponse) GetStreams() []*Stream {
@@ -2906,7 +3352,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +3364,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_millrace_v1_millrace_proto_msgTypes[36]
+	mi := &file_millrace_v1_millrace_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +3377,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{36}
+	return file_millrace_v1_millrace_proto_rawDescGZIP(), []int{42}
 }
 
 var File_millrace_v1_millrace_proto protoreflect.FileDescriptor
@@ -3091,7 +3537,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\x93\x04\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xae\x04\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -3108,7 +3554,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\n" +
 	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01\x12\x1a\n" +
 	"\bannotate\x18\r \x01(\bR\bannotate\x12\x1b\n" +
-	"\twith_rows\x18\x0e \x01(\bR\bwithRowsB\t\n" +
+	"\twith_rows\x18\x0e \x01(\bR\bwithRows\x12\x19\n" +
+	"\blease_ms\x18\x0f \x01(\x04R\aleaseMsB\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_msB\x06\n" +
@@ -3134,7 +3581,56 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x06log_id\x18\x0e \x01(\x04H\x01R\x05logId\x88\x01\x01\x12\x1b\n" +
 	"\twith_rows\x18\x0f \x01(\bR\bwithRowsB\a\n" +
 	"\x05_doneB\t\n" +
-	"\a_log_id\"S\n" +
+	"\a_log_id\"\xd0\x02\n" +
+	"\x11ReadTablesRequest\x12\x16\n" +
+	"\x06tables\x18\x01 \x03(\tR\x06tables\x12\x1a\n" +
+	"\bconsumer\x18\x02 \x01(\tR\bconsumer\x12\x1b\n" +
+	"\x06resume\x18\x03 \x01(\tH\x00R\x06resume\x88\x01\x01\x12\x19\n" +
+	"\x05after\x18\x04 \x01(\x04H\x01R\x05after\x88\x01\x01\x12\x13\n" +
+	"\x02at\x18\x05 \x01(\x04H\x02R\x02at\x88\x01\x01\x12\x16\n" +
+	"\x06follow\x18\x06 \x01(\bR\x06follow\x12\x19\n" +
+	"\bold_rows\x18\a \x01(\bR\aoldRows\x12\x14\n" +
+	"\x05merge\x18\b \x01(\bR\x05merge\x12\x1f\n" +
+	"\vshard_index\x18\t \x01(\rR\n" +
+	"shardIndex\x12$\n" +
+	"\vshard_count\x18\n" +
+	" \x01(\rH\x03R\n" +
+	"shardCount\x88\x01\x01B\t\n" +
+	"\a_resumeB\b\n" +
+	"\x06_afterB\x05\n" +
+	"\x03_atB\x0e\n" +
+	"\f_shard_count\"\xc4\x02\n" +
+	"\x12ReadTablesResponse\x12B\n" +
+	"\vreset_table\x18\x01 \x01(\v2\x1c.millrace.v1.TableDefinitionH\x00R\n" +
+	"resetTable\x88\x01\x01\x12B\n" +
+	"\valter_table\x18\x02 \x01(\v2\x1c.millrace.v1.TableDefinitionH\x01R\n" +
+	"alterTable\x88\x01\x01\x128\n" +
+	"\achanges\x18\x03 \x01(\v2\x19.millrace.v1.TableChangesH\x02R\achanges\x88\x01\x01\x125\n" +
+	"\x06commit\x18\x04 \x01(\v2\x18.millrace.v1.TableCommitH\x03R\x06commit\x88\x01\x01B\x0e\n" +
+	"\f_reset_tableB\x0e\n" +
+	"\f_alter_tableB\n" +
+	"\n" +
+	"\b_changesB\t\n" +
+	"\a_commit\"d\n" +
+	"\x0fTableDefinition\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x120\n" +
+	"\x06schema\x18\x02 \x01(\v2\x13.millrace.v1.SchemaH\x00R\x06schema\x88\x01\x01B\t\n" +
+	"\a_schema\"P\n" +
+	"\fTableChanges\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12*\n" +
+	"\x04rows\x18\x02 \x03(\v2\x16.millrace.v1.RowChangeR\x04rows\"f\n" +
+	"\tRowChange\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x15\n" +
+	"\x03row\x18\x02 \x01(\fH\x00R\x03row\x88\x01\x01\x12\x1c\n" +
+	"\aold_row\x18\x03 \x01(\fH\x01R\x06oldRow\x88\x01\x01B\x06\n" +
+	"\x04_rowB\n" +
+	"\n" +
+	"\b_old_row\"o\n" +
+	"\vTableCommit\x12\x1a\n" +
+	"\bposition\x18\x01 \x01(\tR\bposition\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12\x12\n" +
+	"\x04done\x18\x04 \x01(\bR\x04done\"S\n" +
 	"\fStreamSchema\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12+\n" +
 	"\x06schema\x18\x02 \x01(\v2\x13.millrace.v1.SchemaR\x06schema\"\xb4\x01\n" +
@@ -3227,7 +3723,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\tOP_APPEND\x10\x01\x12\n" +
 	"\n" +
 	"\x06OP_PUT\x10\x02\x12\r\n" +
-	"\tOP_DELETE\x10\x032\xdf\a\n" +
+	"\tOP_DELETE\x10\x032\xb0\b\n" +
 	"\bMillrace\x12@\n" +
 	"\x06Append\x12\x1a.millrace.v1.AppendRequest\x1a\x1a.millrace.v1.WriteResponse\x12;\n" +
 	"\x04Read\x12\x18.millrace.v1.ReadRequest\x1a\x19.millrace.v1.ReadResponse\x12M\n" +
@@ -3235,7 +3731,9 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"ReadStream\x12\x1e.millrace.v1.ReadStreamRequest\x1a\x1f.millrace.v1.ReadStreamResponse\x12@\n" +
 	"\x06Commit\x12\x1a.millrace.v1.CommitRequest\x1a\x1a.millrace.v1.WriteResponse\x12D\n" +
 	"\bTransact\x12\x1c.millrace.v1.TransactRequest\x1a\x1a.millrace.v1.WriteResponse\x12=\n" +
-	"\x04Pull\x12\x18.millrace.v1.PullRequest\x1a\x19.millrace.v1.PullResponse0\x01\x12F\n" +
+	"\x04Pull\x12\x18.millrace.v1.PullRequest\x1a\x19.millrace.v1.PullResponse0\x01\x12O\n" +
+	"\n" +
+	"ReadTables\x12\x1e.millrace.v1.ReadTablesRequest\x1a\x1f.millrace.v1.ReadTablesResponse0\x01\x12F\n" +
 	"\rAdvanceCursor\x12!.millrace.v1.AdvanceCursorRequest\x1a\x12.millrace.v1.Empty\x12D\n" +
 	"\fDeleteCursor\x12 .millrace.v1.DeleteCursorRequest\x1a\x12.millrace.v1.Empty\x12E\n" +
 	"\fCreateStream\x12 .millrace.v1.CreateStreamRequest\x1a\x13.millrace.v1.Stream\x12D\n" +
@@ -3259,7 +3757,7 @@ func file_millrace_v1_millrace_proto_rawDescGZIP() []byte {
 }
 
 var file_millrace_v1_millrace_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_millrace_v1_millrace_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_millrace_v1_millrace_proto_goTypes = []any{
 	(Op)(0),                        // 0: millrace.v1.Op
 	(*AppendRequest)(nil),          // 1: millrace.v1.AppendRequest
@@ -3282,30 +3780,36 @@ var file_millrace_v1_millrace_proto_goTypes = []any{
 	(*StreamOffset)(nil),           // 18: millrace.v1.StreamOffset
 	(*PullRequest)(nil),            // 19: millrace.v1.PullRequest
 	(*PullResponse)(nil),           // 20: millrace.v1.PullResponse
-	(*StreamSchema)(nil),           // 21: millrace.v1.StreamSchema
-	(*Schema)(nil),                 // 22: millrace.v1.Schema
-	(*Column)(nil),                 // 23: millrace.v1.Column
-	(*Record)(nil),                 // 24: millrace.v1.Record
-	(*AdvanceCursorRequest)(nil),   // 25: millrace.v1.AdvanceCursorRequest
-	(*DeleteCursorRequest)(nil),    // 26: millrace.v1.DeleteCursorRequest
-	(*CreateStreamRequest)(nil),    // 27: millrace.v1.CreateStreamRequest
-	(*SetSchemaRequest)(nil),       // 28: millrace.v1.SetSchemaRequest
-	(*SetRetentionRequest)(nil),    // 29: millrace.v1.SetRetentionRequest
-	(*StreamRequest)(nil),          // 30: millrace.v1.StreamRequest
-	(*Stream)(nil),                 // 31: millrace.v1.Stream
-	(*DescribeStreamResponse)(nil), // 32: millrace.v1.DescribeStreamResponse
-	(*Retention)(nil),              // 33: millrace.v1.Retention
-	(*Cursor)(nil),                 // 34: millrace.v1.Cursor
-	(*ListStreamsRequest)(nil),     // 35: millrace.v1.ListStreamsRequest
-	(*ListStreamsResponse)(nil),    // 36: millrace.v1.ListStreamsResponse
-	(*Empty)(nil),                  // 37: millrace.v1.Empty
+	(*ReadTablesRequest)(nil),      // 21: millrace.v1.ReadTablesRequest
+	(*ReadTablesResponse)(nil),     // 22: millrace.v1.ReadTablesResponse
+	(*TableDefinition)(nil),        // 23: millrace.v1.TableDefinition
+	(*TableChanges)(nil),           // 24: millrace.v1.TableChanges
+	(*RowChange)(nil),              // 25: millrace.v1.RowChange
+	(*TableCommit)(nil),            // 26: millrace.v1.TableCommit
+	(*StreamSchema)(nil),           // 27: millrace.v1.StreamSchema
+	(*Schema)(nil),                 // 28: millrace.v1.Schema
+	(*Column)(nil),                 // 29: millrace.v1.Column
+	(*Record)(nil),                 // 30: millrace.v1.Record
+	(*AdvanceCursorRequest)(nil),   // 31: millrace.v1.AdvanceCursorRequest
+	(*DeleteCursorRequest)(nil),    // 32: millrace.v1.DeleteCursorRequest
+	(*CreateStreamRequest)(nil),    // 33: millrace.v1.CreateStreamRequest
+	(*SetSchemaRequest)(nil),       // 34: millrace.v1.SetSchemaRequest
+	(*SetRetentionRequest)(nil),    // 35: millrace.v1.SetRetentionRequest
+	(*StreamRequest)(nil),          // 36: millrace.v1.StreamRequest
+	(*Stream)(nil),                 // 37: millrace.v1.Stream
+	(*DescribeStreamResponse)(nil), // 38: millrace.v1.DescribeStreamResponse
+	(*Retention)(nil),              // 39: millrace.v1.Retention
+	(*Cursor)(nil),                 // 40: millrace.v1.Cursor
+	(*ListStreamsRequest)(nil),     // 41: millrace.v1.ListStreamsRequest
+	(*ListStreamsResponse)(nil),    // 42: millrace.v1.ListStreamsResponse
+	(*Empty)(nil),                  // 43: millrace.v1.Empty
 }
 var file_millrace_v1_millrace_proto_depIdxs = []int32{
 	16, // 0: millrace.v1.AppendRequest.appends:type_name -> millrace.v1.Event
 	10, // 1: millrace.v1.ReadRequest.reads:type_name -> millrace.v1.Query
 	13, // 2: millrace.v1.ReadRequest.ranges:type_name -> millrace.v1.ReadRange
 	11, // 3: millrace.v1.ReadResponse.results:type_name -> millrace.v1.QueryResult
-	24, // 4: millrace.v1.ReadStreamResponse.records:type_name -> millrace.v1.Record
+	30, // 4: millrace.v1.ReadStreamResponse.records:type_name -> millrace.v1.Record
 	13, // 5: millrace.v1.CommitRequest.ranges:type_name -> millrace.v1.ReadRange
 	15, // 6: millrace.v1.CommitRequest.writes:type_name -> millrace.v1.Write
 	16, // 7: millrace.v1.CommitRequest.appends:type_name -> millrace.v1.Event
@@ -3319,53 +3823,61 @@ var file_millrace_v1_millrace_proto_depIdxs = []int32{
 	12, // 15: millrace.v1.QueryResult.rows:type_name -> millrace.v1.Row
 	13, // 16: millrace.v1.QueryResult.ranges:type_name -> millrace.v1.ReadRange
 	17, // 17: millrace.v1.Event.headers:type_name -> millrace.v1.Header
-	24, // 18: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
-	31, // 19: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
-	21, // 20: millrace.v1.PullResponse.schemas:type_name -> millrace.v1.StreamSchema
-	22, // 21: millrace.v1.StreamSchema.schema:type_name -> millrace.v1.Schema
-	23, // 22: millrace.v1.Schema.columns:type_name -> millrace.v1.Column
-	0,  // 23: millrace.v1.Record.op:type_name -> millrace.v1.Op
-	17, // 24: millrace.v1.Record.headers:type_name -> millrace.v1.Header
-	22, // 25: millrace.v1.CreateStreamRequest.schema:type_name -> millrace.v1.Schema
-	22, // 26: millrace.v1.SetSchemaRequest.schema:type_name -> millrace.v1.Schema
-	31, // 27: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
-	34, // 28: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
-	33, // 29: millrace.v1.DescribeStreamResponse.retention:type_name -> millrace.v1.Retention
-	22, // 30: millrace.v1.DescribeStreamResponse.schema:type_name -> millrace.v1.Schema
-	31, // 31: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
-	1,  // 32: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
-	2,  // 33: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
-	4,  // 34: millrace.v1.Millrace.ReadStream:input_type -> millrace.v1.ReadStreamRequest
-	6,  // 35: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
-	7,  // 36: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
-	19, // 37: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
-	25, // 38: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
-	26, // 39: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
-	27, // 40: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
-	29, // 41: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
-	28, // 42: millrace.v1.Millrace.SetSchema:input_type -> millrace.v1.SetSchemaRequest
-	30, // 43: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
-	35, // 44: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
-	30, // 45: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
-	9,  // 46: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
-	3,  // 47: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
-	5,  // 48: millrace.v1.Millrace.ReadStream:output_type -> millrace.v1.ReadStreamResponse
-	9,  // 49: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
-	9,  // 50: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
-	20, // 51: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
-	37, // 52: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
-	37, // 53: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
-	31, // 54: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
-	37, // 55: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
-	37, // 56: millrace.v1.Millrace.SetSchema:output_type -> millrace.v1.Empty
-	32, // 57: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
-	36, // 58: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
-	37, // 59: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
-	46, // [46:60] is the sub-list for method output_type
-	32, // [32:46] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	30, // 18: millrace.v1.PullResponse.records:type_name -> millrace.v1.Record
+	37, // 19: millrace.v1.PullResponse.added:type_name -> millrace.v1.Stream
+	27, // 20: millrace.v1.PullResponse.schemas:type_name -> millrace.v1.StreamSchema
+	23, // 21: millrace.v1.ReadTablesResponse.reset_table:type_name -> millrace.v1.TableDefinition
+	23, // 22: millrace.v1.ReadTablesResponse.alter_table:type_name -> millrace.v1.TableDefinition
+	24, // 23: millrace.v1.ReadTablesResponse.changes:type_name -> millrace.v1.TableChanges
+	26, // 24: millrace.v1.ReadTablesResponse.commit:type_name -> millrace.v1.TableCommit
+	28, // 25: millrace.v1.TableDefinition.schema:type_name -> millrace.v1.Schema
+	25, // 26: millrace.v1.TableChanges.rows:type_name -> millrace.v1.RowChange
+	28, // 27: millrace.v1.StreamSchema.schema:type_name -> millrace.v1.Schema
+	29, // 28: millrace.v1.Schema.columns:type_name -> millrace.v1.Column
+	0,  // 29: millrace.v1.Record.op:type_name -> millrace.v1.Op
+	17, // 30: millrace.v1.Record.headers:type_name -> millrace.v1.Header
+	28, // 31: millrace.v1.CreateStreamRequest.schema:type_name -> millrace.v1.Schema
+	28, // 32: millrace.v1.SetSchemaRequest.schema:type_name -> millrace.v1.Schema
+	37, // 33: millrace.v1.DescribeStreamResponse.stream:type_name -> millrace.v1.Stream
+	40, // 34: millrace.v1.DescribeStreamResponse.cursors:type_name -> millrace.v1.Cursor
+	39, // 35: millrace.v1.DescribeStreamResponse.retention:type_name -> millrace.v1.Retention
+	28, // 36: millrace.v1.DescribeStreamResponse.schema:type_name -> millrace.v1.Schema
+	37, // 37: millrace.v1.ListStreamsResponse.streams:type_name -> millrace.v1.Stream
+	1,  // 38: millrace.v1.Millrace.Append:input_type -> millrace.v1.AppendRequest
+	2,  // 39: millrace.v1.Millrace.Read:input_type -> millrace.v1.ReadRequest
+	4,  // 40: millrace.v1.Millrace.ReadStream:input_type -> millrace.v1.ReadStreamRequest
+	6,  // 41: millrace.v1.Millrace.Commit:input_type -> millrace.v1.CommitRequest
+	7,  // 42: millrace.v1.Millrace.Transact:input_type -> millrace.v1.TransactRequest
+	19, // 43: millrace.v1.Millrace.Pull:input_type -> millrace.v1.PullRequest
+	21, // 44: millrace.v1.Millrace.ReadTables:input_type -> millrace.v1.ReadTablesRequest
+	31, // 45: millrace.v1.Millrace.AdvanceCursor:input_type -> millrace.v1.AdvanceCursorRequest
+	32, // 46: millrace.v1.Millrace.DeleteCursor:input_type -> millrace.v1.DeleteCursorRequest
+	33, // 47: millrace.v1.Millrace.CreateStream:input_type -> millrace.v1.CreateStreamRequest
+	35, // 48: millrace.v1.Millrace.SetRetention:input_type -> millrace.v1.SetRetentionRequest
+	34, // 49: millrace.v1.Millrace.SetSchema:input_type -> millrace.v1.SetSchemaRequest
+	36, // 50: millrace.v1.Millrace.DescribeStream:input_type -> millrace.v1.StreamRequest
+	41, // 51: millrace.v1.Millrace.ListStreams:input_type -> millrace.v1.ListStreamsRequest
+	36, // 52: millrace.v1.Millrace.DeleteStream:input_type -> millrace.v1.StreamRequest
+	9,  // 53: millrace.v1.Millrace.Append:output_type -> millrace.v1.WriteResponse
+	3,  // 54: millrace.v1.Millrace.Read:output_type -> millrace.v1.ReadResponse
+	5,  // 55: millrace.v1.Millrace.ReadStream:output_type -> millrace.v1.ReadStreamResponse
+	9,  // 56: millrace.v1.Millrace.Commit:output_type -> millrace.v1.WriteResponse
+	9,  // 57: millrace.v1.Millrace.Transact:output_type -> millrace.v1.WriteResponse
+	20, // 58: millrace.v1.Millrace.Pull:output_type -> millrace.v1.PullResponse
+	22, // 59: millrace.v1.Millrace.ReadTables:output_type -> millrace.v1.ReadTablesResponse
+	43, // 60: millrace.v1.Millrace.AdvanceCursor:output_type -> millrace.v1.Empty
+	43, // 61: millrace.v1.Millrace.DeleteCursor:output_type -> millrace.v1.Empty
+	37, // 62: millrace.v1.Millrace.CreateStream:output_type -> millrace.v1.Stream
+	43, // 63: millrace.v1.Millrace.SetRetention:output_type -> millrace.v1.Empty
+	43, // 64: millrace.v1.Millrace.SetSchema:output_type -> millrace.v1.Empty
+	38, // 65: millrace.v1.Millrace.DescribeStream:output_type -> millrace.v1.DescribeStreamResponse
+	42, // 66: millrace.v1.Millrace.ListStreams:output_type -> millrace.v1.ListStreamsResponse
+	43, // 67: millrace.v1.Millrace.DeleteStream:output_type -> millrace.v1.Empty
+	53, // [53:68] is the sub-list for method output_type
+	38, // [38:53] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_millrace_v1_millrace_proto_init() }
@@ -3384,21 +3896,25 @@ func file_millrace_v1_millrace_proto_init() {
 	file_millrace_v1_millrace_proto_msgTypes[15].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[18].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[19].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[23].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[20].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[21].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[22].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[24].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[25].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[26].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[27].OneofWrappers = []any{}
-	file_millrace_v1_millrace_proto_msgTypes[28].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[29].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[30].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[31].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[32].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[33].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[34].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[37].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[38].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_millrace_v1_millrace_proto_rawDesc), len(file_millrace_v1_millrace_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   37,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	Millrace_Commit_FullMethodName         = "/millrace.v1.Millrace/Commit"
 	Millrace_Transact_FullMethodName       = "/millrace.v1.Millrace/Transact"
 	Millrace_Pull_FullMethodName           = "/millrace.v1.Millrace/Pull"
+	Millrace_ReadTables_FullMethodName     = "/millrace.v1.Millrace/ReadTables"
 	Millrace_AdvanceCursor_FullMethodName  = "/millrace.v1.Millrace/AdvanceCursor"
 	Millrace_DeleteCursor_FullMethodName   = "/millrace.v1.Millrace/DeleteCursor"
 	Millrace_CreateStream_FullMethodName   = "/millrace.v1.Millrace/CreateStream"
@@ -54,6 +55,8 @@ type MillraceClient interface {
 	Transact(ctx context.Context, in *TransactRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Delivers whole versions of several streams, in commit order.
 	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PullResponse], error)
+	// Delivers the rows of tables at one version, and then their changes in whole transactions.
+	ReadTables(ctx context.Context, in *ReadTablesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTablesResponse], error)
 	// Records that a consumer has applied a version. It never moves a cursor back.
 	AdvanceCursor(ctx context.Context, in *AdvanceCursorRequest, opts ...grpc.CallOption) (*Empty, error)
 	// Removes a consumer's cursors, so that they no longer retain records.
@@ -148,6 +151,25 @@ func (c *millraceClient) Pull(ctx context.Context, in *PullRequest, opts ...grpc
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Millrace_PullClient = grpc.ServerStreamingClient[PullResponse]
+
+func (c *millraceClient) ReadTables(ctx context.Context, in *ReadTablesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTablesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Millrace_ServiceDesc.Streams[1], Millrace_ReadTables_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ReadTablesRequest, ReadTablesResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Millrace_ReadTablesClient = grpc.ServerStreamingClient[ReadTablesResponse]
 
 func (c *millraceClient) AdvanceCursor(ctx context.Context, in *AdvanceCursorRequest, opts ...grpc.CallOption) (*Empty, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -247,6 +269,8 @@ type MillraceServer interface {
 	Transact(context.Context, *TransactRequest) (*WriteResponse, error)
 	// Delivers whole versions of several streams, in commit order.
 	Pull(*PullRequest, grpc.ServerStreamingServer[PullResponse]) error
+	// Delivers the rows of tables at one version, and then their changes in whole transactions.
+	ReadTables(*ReadTablesRequest, grpc.ServerStreamingServer[ReadTablesResponse]) error
 	// Records that a consumer has applied a version. It never moves a cursor back.
 	AdvanceCursor(context.Context, *AdvanceCursorRequest) (*Empty, error)
 	// Removes a consumer's cursors, so that they no longer retain records.
@@ -290,6 +314,9 @@ func (UnimplementedMillraceServer) Transact(context.Context, *TransactRequest) (
 }
 func (UnimplementedMillraceServer) Pull(*PullRequest, grpc.ServerStreamingServer[PullResponse]) error {
 	return status.Error(codes.Unimplemented, "method Pull not implemented")
+}
+func (UnimplementedMillraceServer) ReadTables(*ReadTablesRequest, grpc.ServerStreamingServer[ReadTablesResponse]) error {
+	return status.Error(codes.Unimplemented, "method ReadTables not implemented")
 }
 func (UnimplementedMillraceServer) AdvanceCursor(context.Context, *AdvanceCursorRequest) (*Empty, error) {
 	return nil, status.Error(codes.Unimplemented, "method AdvanceCursor not implemented")
@@ -436,6 +463,17 @@ func _Millrace_Pull_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Millrace_PullServer = grpc.ServerStreamingServer[PullResponse]
+
+func _Millrace_ReadTables_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ReadTablesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(MillraceServer).ReadTables(m, &grpc.GenericServerStream[ReadTablesRequest, ReadTablesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Millrace_ReadTablesServer = grpc.ServerStreamingServer[ReadTablesResponse]
 
 func _Millrace_AdvanceCursor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AdvanceCursorRequest)
@@ -645,6 +683,11 @@ var Millrace_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Pull",
 			Handler:       _Millrace_Pull_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ReadTables",
+			Handler:       _Millrace_ReadTables_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -322,6 +322,12 @@ pub(super) fn pull(node: &Node, request: Value) -> Vec<Value> {
     post(node, "pull", "", &request.to_string()).1
 }
 
+/// Without the responses that only show that the node is alive.
+pub(super) fn read_tables(node: &Node, request: Value) -> Vec<Value> {
+    let responses = post(node, "read-tables", "", &request.to_string()).1;
+    responses.into_iter().filter(|of| *of != json!({})).collect()
+}
+
 /// Waits while the node starts.
 fn post(node: &Node, route: &str, headers: &str, body: &str) -> (u16, Vec<Value>) {
     let mut response = (0, Vec::new());

@@ -99,7 +99,10 @@ spec:
             - {name: data, mountPath: /var/lib/millrace}
             # The kubelet would not update a subPath.
             - {name: files, mountPath: /etc/millrace, readOnly: true}
+            # For the API's table readers.
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        - {name: tmp, emptyDir: {}}
         - name: files
           projected:
             defaultMode: 288  # 0440

@@ -413,6 +413,10 @@ pub struct PullRequest {
     #[prost(bool, tag = "14")]
     #[serde(alias = "withRows")]
     pub with_rows: bool,
+    #[prost(uint64, tag = "15")]
+    #[serde(alias = "leaseMs")]
+    #[serde(with = "crate::json")]
+    pub lease_ms: u64,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -460,6 +464,111 @@ pub struct PullResponse {
     #[prost(bool, tag = "15")]
     #[serde(alias = "withRows")]
     pub with_rows: bool,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadTablesRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub consumer: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resume: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub after: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub at: ::core::option::Option<u64>,
+    #[prost(bool, tag = "6")]
+    pub follow: bool,
+    #[prost(bool, tag = "7")]
+    #[serde(alias = "oldRows")]
+    pub old_rows: bool,
+    #[prost(bool, tag = "8")]
+    pub merge: bool,
+    #[prost(uint32, tag = "9")]
+    #[serde(alias = "shardIndex")]
+    #[serde(with = "crate::json")]
+    pub shard_index: u32,
+    #[prost(uint32, optional, tag = "10")]
+    #[serde(alias = "shardCount")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub shard_count: ::core::option::Option<u32>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadTablesResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(alias = "resetTable")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reset_table: ::core::option::Option<TableDefinition>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(alias = "alterTable")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alter_table: ::core::option::Option<TableDefinition>,
+    #[prost(message, optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: ::core::option::Option<TableChanges>,
+    #[prost(message, optional, tag = "4")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: ::core::option::Option<TableCommit>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableDefinition {
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema: ::core::option::Option<Schema>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableChanges {
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<RowChange>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RowChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(with = "crate::json")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub row: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    #[serde(alias = "oldRow")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub old_row: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableCommit {
+    #[prost(string, tag = "1")]
+    pub position: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    #[serde(with = "crate::json")]
+    pub version: u64,
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub done: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -19,6 +19,7 @@ import millrace.v1.ReadRequest;
 import millrace.v1.ReadResponse;
 import millrace.v1.ReadStreamRequest;
 import millrace.v1.ReadStreamResponse;
+import millrace.v1.ReadTablesRequest;
 import millrace.v1.Schema;
 import millrace.v1.SetRetentionRequest;
 import millrace.v1.SetSchemaRequest;
@@ -106,6 +107,11 @@ public final class Client implements AutoCloseable {
     /** The pull starts with its first {@link Pull#next}. */
     public Pull pull(PullRequest request) {
         return new Pull(nodes, request, versionBytesMax);
+    }
+
+    /** The reader starts with its first {@link TableReader#next}. */
+    public TableReader readTables(ReadTablesRequest request) {
+        return new TableReader(nodes, request);
     }
 
     /** Records that the consumer has applied a version that was not partial. */

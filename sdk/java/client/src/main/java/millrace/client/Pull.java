@@ -1,5 +1,6 @@
 package millrace.client;
 
+import millrace.v1.MillraceGrpc;
 import millrace.v1.PullRequest;
 import millrace.v1.PullResponse;
 
@@ -11,7 +12,7 @@ public final class Pull implements AutoCloseable {
     private final PullRequest.Builder request;
     private final long versionBytesMax;
     private final long watermarkMs;
-    private volatile PullCall call;
+    private volatile StreamingCall<PullRequest, PullResponse> call;
     private volatile boolean isClosed;
     private boolean hasEnded;
     // Whether the call may end after its latest response.
@@ -36,7 +37,7 @@ public final class Pull implements AutoCloseable {
         while (!hasEnded) {
             boolean isFirst = call == null;
             if (isFirst) {
-                call = new PullCall(nodes.current(), request.build());
+                call = new StreamingCall<>(nodes.current(), MillraceGrpc.getPullMethod(), request.build());
                 mayEnd = false;
             }
             try {

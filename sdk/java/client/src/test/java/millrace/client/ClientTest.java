@@ -29,6 +29,7 @@ import millrace.v1.AppendRequest;
 import millrace.v1.PullRequest;
 import millrace.v1.Query;
 import millrace.v1.ReadStreamRequest;
+import millrace.v1.ReadTablesRequest;
 import millrace.v1.Write;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -263,6 +264,29 @@ class ClientTest {
         assertEquals(List.of("b"), nextValues(pull));
         pull.close();
         assertEquals("canceled", assertThrows(MillraceException.class, pull::next).code());
+    }
+
+    @Test
+    void aTableReaderContinuesAfterARestart() throws IOException {
+        client.createTable("copied");
+        client.add("copied", "n", 1);
+        var request = ReadTablesRequest.newBuilder().addTables("copied").setOldRows(true);
+        try (var reader = client.readTables(request.setFollow(true).build())) {
+            assertEquals("copied", reader.next().getResetTable().getTable());
+            assertEquals(copyFromUtf8("1"), reader.next().getChanges().getRows(0).getRow());
+            request.setResume(reader.next().getCommit().getPosition());
+            node.restart();
+            client.add("copied", "n", 1);
+            assertEquals(copyFromUtf8("1"), reader.next().getChanges().getRows(0).getOldRow());
+        }
+        try (var reader = client.readTables(request.setFollow(false).build())) {
+            assertEquals(copyFromUtf8("2"), reader.next().getChanges().getRows(0).getRow());
+            var last = reader.next();
+            for (var event = last; event != null; event = reader.next()) {
+                last = event;
+            }
+            assertTrue(last.getCommit().getDone());
+        }
     }
 
     @Test

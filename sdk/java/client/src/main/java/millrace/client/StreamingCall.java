@@ -4,29 +4,27 @@ import io.grpc.CallOptions;
 import io.grpc.ClientCall;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
-import millrace.v1.MillraceGrpc;
-import millrace.v1.PullRequest;
-import millrace.v1.PullResponse;
 
 /** One streaming call. Unlike gRPC's blocking iterator, it notices a silent node. */
-final class PullCall extends ClientCall.Listener<PullResponse> {
+final class StreamingCall<Q, R> extends ClientCall.Listener<R> {
     private static final int RESPONSES_AHEAD_MAX = 8;
 
     final ManagedChannel channel;
-    private final ClientCall<PullRequest, PullResponse> call;
+    private final ClientCall<Q, R> call;
     // An empty item follows the last response.
-    private final BlockingQueue<Optional<PullResponse>> responses = new LinkedBlockingQueue<>();
+    private final BlockingQueue<Optional<R>> responses = new LinkedBlockingQueue<>();
     private volatile StatusRuntimeException failure;
 
-    PullCall(ManagedChannel channel, PullRequest request) {
+    StreamingCall(ManagedChannel channel, MethodDescriptor<Q, R> method, Q request) {
         this.channel = channel;
-        call = channel.newCall(MillraceGrpc.getPullMethod(), CallOptions.DEFAULT);
+        call = channel.newCall(method, CallOptions.DEFAULT);
         call.start(this, new Metadata());
         call.sendMessage(request);
         call.halfClose();
@@ -34,8 +32,8 @@ final class PullCall extends ClientCall.Listener<PullResponse> {
     }
 
     /** Returns null at the end. */
-    PullResponse next(long waitMs) {
-        Optional<PullResponse> response;
+    R next(long waitMs) {
+        Optional<R> response;
         try {
             response = responses.poll(waitMs, TimeUnit.MILLISECONDS);
         } catch (InterruptedException interrupt) {
@@ -52,11 +50,11 @@ final class PullCall extends ClientCall.Listener<PullResponse> {
     }
 
     synchronized void cancel() {
-        call.cancel("the pull is closed", null);
+        call.cancel("the call is closed", null);
     }
 
     @Override
-    public void onMessage(PullResponse response) {
+    public void onMessage(R response) {
         responses.add(Optional.of(response));
     }
 
