@@ -1,5 +1,7 @@
 //! `millrace table`: creates tables, and reads and writes their rows.
 
+mod read;
+
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -39,6 +41,11 @@ pub(crate) enum TableVerb {
     /// Prints rows in key order, all as of one version.
     #[command(after_help = "Example:\n  millrace table scan seats --prefix 12 --dir ./data")]
     Scan(ScanArgs),
+    /// Prints the rows of tables at one version, and then their changes in whole transactions.
+    #[command(
+        after_help = "Example:\n  millrace table read seats orders --follow --dir ./data -o json"
+    )]
+    Read(read::ReadArgs),
     /// Sets the value of a key.
     #[command(after_help = "Example:\n  millrace table put seats 12A booked --dir ./data")]
     Put {
@@ -148,6 +155,7 @@ pub(crate) fn run(verb: &TableVerb, output: Output) -> Result<Exit> {
             TableVerb::Get { source, key } => return get(source, key.as_bytes(), output).await,
             TableVerb::Expire(args) => expire(args, output).await?,
             TableVerb::Scan(args) => scan(args, output).await?,
+            TableVerb::Read(args) => read::run(args, output).await?,
             TableVerb::Put { target, key, value, ttl } => {
                 let (key, value) = (key.as_bytes(), value.as_bytes());
                 let put = |tx: &Transaction, table: &Table| match ttl {
