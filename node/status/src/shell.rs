@@ -80,6 +80,10 @@ objects! {
         overdue: Vec<OverdueCursor>,
         abandoned_consumers: u64 [summary],
         abandoned: Vec<AbandonedConsumer>,
+        lagging_consumers: u64 [summary],
+        /// The one in the largest stream.
+        lagging_first: Option<String> [summary],
+        lagging: Vec<LaggingConsumer>,
         full_tables: Vec<u64> [summary],
         audit_differs: bool,
         last_error: Option<String>,
@@ -88,6 +92,8 @@ objects! {
     struct OverdueCursor { stream: u64, cursor: String, through: u64, overdue_ms: u64 }
 
     struct AbandonedConsumer { consumer: String, stream: u64, idle_ms: u64 }
+
+    struct LaggingConsumer { consumer: String, stream: u64, stream_bytes: u64 }
 
     struct Archive {
         enabled: bool [summary],

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::due::first_version;
 
 /// Searches in each period of `abandoned_after_ms`. Each describes the streams of all idle cursors.
-const SEARCHES_PER_PERIOD: u32 = 100;
+pub(crate) const SEARCHES_PER_PERIOD: u32 = 100;
 /// The streams of one consumer whose first unread record a search reads.
 const READS_MAX: usize = 8;
 /// The record may be in an archive that is down.

@@ -1,7 +1,7 @@
 //! The retention passes of one node.
 //!
 //! In each pass, the node of the first proxy trims the streams that are due, purges deleted streams, compacts
-//! the ledger and looks for abandoned consumers. The other nodes only read the ledger, to report overdue
+//! the ledger and looks for abandoned and lagging consumers. The other nodes only read the ledger, to report overdue
 //! cursors. Two nodes may safely enforce at once, because floors are raised by transactions (I13).
 //!
 //! Consumers cannot renew their leases while the cluster is unavailable. So a lease counts from the node's
@@ -29,11 +29,12 @@ use crate::audit::AuditRetention;
 use crate::context::{Context, Host, IN_FLIGHT, Settings};
 use crate::due::DueStreams;
 use crate::groups;
+use crate::lagging::Lagging;
 use crate::purge::Purge;
 
 /// The pause after a failure.
 pub const RETRY: Duration = Duration::from_secs(1);
-/// Overdue cursors, and abandoned consumers, that the report names.
+/// Overdue cursors, and consumers of each kind, that the report names.
 const NAMED_MAX: usize = 100;
 /// Steps of tidying the ledger in one pass, at most.
 const TIDY_STEPS_MAX: usize = 64;
@@ -47,6 +48,7 @@ struct Enforcer<'a> {
     purge: Purge,
     due: DueStreams,
     abandoned: Abandoned,
+    lagging: Lagging,
     /// The ledger could be read since.
     served_since: Time,
     report: status::Retention,
@@ -86,6 +88,7 @@ pub fn enforce<'a>(
         purge: Purge::default(),
         due: DueStreams::default(),
         abandoned: Abandoned::new(&settings.knobs),
+        lagging: Lagging::new(&settings.knobs, host.now()),
         served_since: host.now(),
         report: status::Retention::default(),
     };
@@ -164,12 +167,15 @@ impl Enforcer<'_> {
         let (abandoned, dropped_count) = self.abandoned.pass(cx, &unseen, &cx.host.ages()).await?;
         self.report.cursors_dropped += dropped_count;
         self.report_abandoned(abandoned);
+        let lagging = self.lagging.pass(cx).await?;
+        self.report_lagging(lagging);
         result
     }
 
     /// Discards the cached stream states, which only the enforcing node keeps current.
     async fn stand_by(&mut self) -> Result<()> {
         self.report_abandoned(Vec::new());
+        self.report_lagging(Vec::new());
         self.due = DueStreams::default();
         take_ledger_changes(self.cx.session).await?;
         Ok(())
@@ -234,6 +240,13 @@ impl Enforcer<'_> {
         abandoned.truncate(NAMED_MAX);
         self.report.abandoned_consumers = count;
         self.report.abandoned = abandoned;
+    }
+
+    fn report_lagging(&mut self, mut lagging: Vec<status::LaggingConsumer>) {
+        self.report.lagging_consumers = lagging.len() as u64;
+        self.report.lagging_first = lagging.first().map(|of| of.consumer.clone());
+        lagging.truncate(NAMED_MAX);
+        self.report.lagging = lagging;
     }
 }
 

@@ -17,6 +17,7 @@ mod deletions;
 mod due;
 mod enforcer;
 mod groups;
+mod lagging;
 mod last_cursors;
 mod ledger_reads;
 mod purge;

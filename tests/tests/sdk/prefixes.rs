@@ -146,6 +146,29 @@ fn of_deleted_streams_only_an_unread_one_leaves_something_behind() {
 }
 
 #[test]
+fn the_status_names_a_consumer_that_holds_much_space_until_it_catches_up() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = ["--retention-seconds", "1", "--knob", "abandoned_after_ms=100000"];
+    let node = Node::start(directory.path(), &[tests::TINY_FILES, &options].concat());
+    let problems = || node.cli(&["status"]).one_json()["health"]["problems"].to_string();
+    run(async {
+        let db = connect(&node).await;
+        let stream = db.stream("s").await.unwrap();
+        for consumer in ["slow", "current"] {
+            db.mark_applied(consumer, &[&stream], db.latest_version().await.unwrap())
+                .await
+                .unwrap();
+            for _ in 0..60 {
+                db.append(&stream, vec![7; 50_000]).await.unwrap();
+            }
+        }
+        tests::wait_until(|| problems().contains(r#"hold much space: 1, such as \"slow\""#));
+        db.mark_applied("slow", &[&stream], db.latest_version().await.unwrap()).await.unwrap();
+        tests::wait_until(|| !problems().contains("consumers_lagging"));
+    });
+}
+
+#[test]
 fn an_abandoned_consumer_is_reported_after_a_restart_and_expires_on_request() {
     let directory = tempfile::tempdir().unwrap();
     let start = |expiry| {

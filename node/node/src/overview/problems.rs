@@ -366,6 +366,14 @@ impl Problems<'_> {
             let action = "Restart them or drop their cursors; see `retention.abandoned` in `status -o json`.";
             self.add(Level::Warning, "consumers_abandoned", what, action);
         }
+        if let Some((first, count)) =
+            passes.iter().find_map(|of| Some((of.lagging_first.as_ref()?, of.lagging_consumers)))
+        {
+            let what =
+                format!("consumers whose cursors hold much space: {count}, such as {first:?}");
+            let action = "Let them catch up or drop their cursors; see `retention.lagging` in `status -o json`.";
+            self.add(Level::Warning, "consumers_lagging", what, action);
+        }
         if let Some(percent @ BUDGET_WARNING_PERCENT..) =
             highest(|of| of.cursors * 100 / (CURSORS_MAX as u64 / 2))
         {
