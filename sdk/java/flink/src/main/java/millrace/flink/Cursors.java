@@ -34,6 +34,8 @@ final class Cursors {
 
     private final Client client;
     private final String consumer;
+    // Null if the user has named the consumer.
+    private final TemporaryCursors temporary;
     private final NavigableMap<Long, Target> taken = new TreeMap<>();
     private final AtomicReference<Target> completed = new AtomicReference<>();
     private final ExecutorService background = Executors.newSingleThreadExecutor();
@@ -49,8 +51,19 @@ final class Cursors {
     private record Target(Position position, long version, boolean advances) {}
 
     Cursors(Client client, String consumer) {
+        this(client, consumer, null);
+    }
+
+    private Cursors(Client client, String consumer, TemporaryCursors temporary) {
         this.client = client;
         this.consumer = consumer;
+        this.temporary = temporary;
+    }
+
+    /** For a job without a consumer. It goes on if it cannot have them, as jobs of earlier releases did. */
+    static Cursors temporary(Client client, Scan scan, List<String> streams) {
+        String name = TemporaryCursors.PREFIX + scan.id();
+        return new Cursors(client, name, new TemporaryCursors(client, name, streams));
     }
 
     /** The records before an earlier job's cursor may be trimmed, and a new job would silently lack them. */
@@ -104,7 +117,7 @@ final class Cursors {
 
     /** Without its cursors, a job would lose its input to a later compaction or trim. */
     void check() {
-        if (refusal != null) {
+        if (refusal != null && temporary == null) {
             String message = "scan.consumer (" + consumer + ") cannot have cursors";
             throw new SuppressRestartsException(new IllegalStateException(message, refusal));
         }
@@ -174,6 +187,13 @@ final class Cursors {
 
     private void advance(Target target) {
         var position = target.position;
+        if (temporary != null) {
+            // Before the end of the snapshots, it has no first version. A refusal would only be repeated.
+            if (target.version >= 0 && refusal == null) {
+                temporary.moveTo(position.version());
+            }
+            return;
+        }
         if (!position.request().getConsumer().isEmpty()) {
             pinSnapshots(position);
             return;

@@ -149,8 +149,7 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
     @Override
     public void dropTable(ObjectPath path, boolean ignoreIfNotExists) throws TableNotExistException {
         var found = describe(path);
-        if (found.filter(of -> !of.getSchema().getSource().isEmpty() || of.getCursorsCount() > 0)
-                .isPresent()) {
+        if (found.filter(of -> !of.getSchema().getSource().isEmpty() || hasConsumers(of)).isPresent()) {
             throw new CatalogException(path + " has a source or consumers: use millrace stream delete");
         } else if (found.isPresent()) {
             client.deleteStream(stream(path));
@@ -188,6 +187,11 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
             }
             throw error;
         }
+    }
+
+    private static boolean hasConsumers(DescribeStreamResponse table) {
+        return table.getCursorsList().stream()
+                .anyMatch(cursor -> !cursor.getConsumer().startsWith(TemporaryCursors.PREFIX));
     }
 
     private static String stream(ObjectPath path) {

@@ -148,6 +148,9 @@ final class PullReader implements SourceReader<LogRecord, Position> {
         if (splits != null && scan.options().contains(MillraceOptions.CONSUMER)) {
             completed = checkpoint;
             wake();
+        } else if (splits != null) {
+            // Nobody waits for temporary cursors.
+            splits.forEach(split -> split.checkpointCompleted(checkpoint));
         }
     }
 

@@ -14,7 +14,7 @@ final class Split {
     private final Scan scan;
     private final Client client;
     private final Position start;
-    // Null without a consumer.
+    // Null for a bounded scan without a consumer.
     private final Cursors cursors;
     // Null before the first response.
     private Version emitted;
@@ -28,8 +28,10 @@ final class Split {
         this.client = client;
         this.start = start;
         hasHistory = scan.plan() == null;
-        cursors = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
-        fetcher = new Fetcher(new CheckedPull(scan, client, cursors, start), onChange);
+        var named = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
+        cursors = named != null || scan.isBounded() ? named
+                : Cursors.temporary(client, scan, start.request().getStreamsList());
+        fetcher = new Fetcher(new CheckedPull(scan, client, named, start), onChange);
     }
 
     /** Takes the first response, which has only the position, whatever its version. */
