@@ -14,7 +14,7 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 24] = [
+const TABLE_COUNTS: [&str; 25] = [
     "api.commits",
     "api.offsets_held",
     "api.offsets_taken",
@@ -34,6 +34,7 @@ const TABLE_COUNTS: [&str; 24] = [
     "tables.retried_transactions",
     "tables.served_scans",
     "tables.service_commits",
+    "tables.reader_commits",
     "tables.rows_at_cursor",
     "tables.snapshot_batches",
     "tables.snapshot_scans",

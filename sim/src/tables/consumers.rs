@@ -25,6 +25,7 @@ pub(super) struct Stored {
     copy_checkpoint: Cell<Version>,
     pub(super) projection: super::orders::Projection,
     pub(super) reloaded: super::resets::Replica,
+    pub(super) copied_tables: super::reader::Copied,
     pub(super) files: super::served::Files,
 }
 
@@ -74,7 +75,7 @@ impl Application {
         } else if self.below(2) == 0 {
             options = options.start(Start::After(copied.get()));
         } else if self.below(2) == 0 {
-            return self.read_rows_at_cursor(open, &name).await;
+            return self.read_rows_at_cursor(open, &name, 0).await;
         }
         let mut subscription = open.db.subscribe_with(&name, &[], options).await?;
         for _ in 0..self.below(30) {
@@ -104,7 +105,12 @@ impl Application {
     }
 
     /// Compaction goes on meanwhile, and must leave the rows at the consumer's cursor (I45).
-    async fn read_rows_at_cursor(&self, open: &Connection, name: &str) -> Result<()> {
+    async fn read_rows_at_cursor(
+        &self,
+        open: &Connection,
+        name: &str,
+        retries: usize,
+    ) -> Result<()> {
         self.pause(100).await;
         let options = SubscribeOptions::new().prefix("tab").watermarks(self.ticks(20)).with_rows();
         let subscribed = open.db.subscribe_with(name, &[], options).await;
@@ -114,9 +120,13 @@ impl Application {
         let mut rows = BTreeMap::new();
         loop {
             let batch = match subscription.next_batch().await {
-                // A newer snapshot has the rows now, and the scan was too short to hold the old one.
+                // A newer snapshot has the rows now. Each process may have been writing one.
                 Err(error) if error.code() == Code::Trimmed => {
-                    return Box::pin(self.read_rows_at_cursor(open, name)).await;
+                    assert!(
+                        retries < self.workload.process_count,
+                        "I45: the rows keep moving: {error}"
+                    );
+                    return Box::pin(self.read_rows_at_cursor(open, name, retries + 1)).await;
                 }
                 batch => batch?,
             };

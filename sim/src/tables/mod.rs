@@ -15,6 +15,7 @@ mod gateway;
 mod history;
 mod leases;
 mod orders;
+mod reader;
 mod resets;
 mod retention;
 mod served;
@@ -32,7 +33,7 @@ use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::retention::Policy;
 use common::{Code, NodeId, Prng};
-use futures_util::future::{join, join_all, join4, join5};
+use futures_util::future::{join, join_all, join3, join4, join5};
 use millrace_client::gateway::RowSource;
 use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Stream, Table};
 
@@ -158,8 +159,9 @@ impl Application {
                 self.repeat(async || self.if_supported(self.append_event(&open).await)),
                 self.repeat(async || self.if_supported(self.renew_lease(&open.db).await)),
             ));
-            let reloads = Box::pin(join(
+            let reloads = Box::pin(join3(
                 self.repeat(async || self.change_reloaded_table(&open.db).await),
+                self.repeat(async || self.read_tables(&open).await),
                 self.repeat(async || self.follow_reloaded_table(&open.db).await),
             ));
             join5(transactions, orders, sequence, others, reloads).await;

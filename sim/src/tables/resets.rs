@@ -17,7 +17,7 @@ use millrace_client::{
 
 use super::Application;
 
-const TABLE: &str = "reloaded";
+pub(super) const TABLE: &str = "reloaded";
 const CHANGES: &str = "tables.replacements_and_new_keys";
 /// The catalog is never trimmed, and simulated disks are small.
 const CHANGES_MAX: u64 = 8;
@@ -219,7 +219,7 @@ impl Application {
     }
 }
 
-fn unless_outdated(result: Result<()>) -> Result<()> {
+pub(super) fn unless_outdated(result: Result<()>) -> Result<()> {
     result.or_else(|error| if OUTDATED.contains(&error.code()) { Ok(()) } else { Err(error) })
 }
 
