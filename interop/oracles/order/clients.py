@@ -15,7 +15,7 @@ from interop.harness import expect
 from interop.millrace import Millrace
 from interop.oracles.bugs import OrderBug
 from interop.oracles.order.history import Append, Key, Lists, Outcome, Read, Transaction
-from interop.oracles.order.tables import decode_list, decode_row, encode_key, encode_row
+from interop.oracles.order.tables import TABLES, decode_list, decode_row, encode_key, encode_row
 from interop.oracles.sdk import Sdk
 from interop.sql.frontend import RETRYABLE_STATES, Connection, Frontend
 
@@ -33,6 +33,7 @@ def connect_all(
     return [
         *(SqlClient(frontend) for frontend in frontends * 2),
         *(ApiClient(cluster, index, bug) for index in range(len(cluster.api))),
+        ReaderClient(cluster, 0, bug),
         *(SdkClient(sdk, bug) for sdk in sdks * 2),
     ]
 
@@ -158,6 +159,35 @@ class ApiClient(Client):
         return outcome
 
 
+class ReaderClient(ApiClient):
+    """Answers a transaction without appends from its copy, once a table reader has brought that up to date."""
+
+    def __init__(self, cluster: Millrace, index: int, bug: OrderBug | None) -> None:
+        super().__init__(cluster, index, bug)
+        self.position = ""
+        self.copy: dict[str, dict[str, str | None]] = {}
+
+    def execute(self, transaction: Transaction, random: Random) -> Outcome:
+        if transaction.appends:
+            return super().execute(transaction, random)
+        request = {"tables": list(TABLES), "resume": self.position, "merge": bool(random.getrandbits(1))}
+        events = post_lines(self.address, "read-tables", request)
+        last = events[-1] if events else {}
+        if not last.get("commit", {}).get("done"):
+            transaction.error = last.get("error", {}).get("code", "interrupted")
+            self.position = ""
+            return Outcome.ABORTED
+        for event in events:
+            if reset := event.get("reset_table"):
+                self.copy[reset["table"]] = {}
+            if changes := event.get("changes"):
+                self.copy[changes["table"]].update((row["key"], row.get("row")) for row in changes["rows"])
+        self.position = last["commit"]["position"]
+        keys = {operation.key for operation in transaction.operations}
+        self._apply(transaction, {key: decode_row(self.copy[key.table].get(encode_key(key))) for key in keys})
+        return Outcome.COMMITTED
+
+
 class SdkClient(Client):
     interface = "SDK"
 
@@ -203,11 +233,16 @@ def selector(key: Key) -> Json:
 
 
 def post(address: str, method: str, request: Json) -> Json:
+    (response,) = post_lines(address, method, request)
+    return response
+
+
+def post_lines(address: str, method: str, request: Json) -> list[Json]:
     """One attempt. Starting curl would take long enough to hide a stale read."""
     try:
         with closing(HTTPConnection(address, timeout=TIMEOUT_SECONDS)) as http:
             http.request("POST", f"/v1/{method}", json.dumps(request), {"Content-Type": "application/json"})
-            return dict(json.load(http.getresponse()))
+            return [json.loads(line) for line in http.getresponse().read().splitlines()]
     except (OSError, HTTPException) as error:
         is_sent = not isinstance(error, ConnectionRefusedError)
-        return {"error": {"code": type(error).__name__, "outcome_unknown": is_sent}}
+        return [{"error": {"code": type(error).__name__, "outcome_unknown": is_sent}}]

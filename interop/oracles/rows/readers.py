@@ -101,15 +101,15 @@ def sdk_subscription_with_resets(subject: Subject, replica: Replica) -> Result:
 
 @reader(lambda subject: subject.is_table)
 def table_reader(subject: Subject, replica: Replica) -> Result:
-    """It stores its version, and checks the old rows against its copy."""
-    consumer, after = f"reader-of-{subject.name}", int(replica.position or 0)
+    """It stores its position, and checks the old rows against its copy."""
+    consumer, position = f"reader-of-{subject.name}", replica.position or ""
     sdk = subject.via.sdk
-    with sdk.read_tables(subject.name, consumer=consumer, after=after, old_rows=True, once=True) as events:
+    with sdk.read_tables(subject.name, consumer=consumer, resume=position, old_rows=True, once=True) as events:
         for event in events:
             replica.apply_event(event, has_old_rows=True)
             if isinstance(event, millrace.Commit):
-                replica.position = str(event.version)
-                events.checkpoint(event.version)
+                replica.position = event.position
+                events.checkpoint(event.position)
     return replica.rows.values()
 
 
@@ -121,6 +121,30 @@ def table_reader_in_shards(subject: Subject, _: Replica) -> Result:
         for event in subject.via.sdk.read_tables(subject.name, at=version, shard=(index, 2), once=True):
             shard.apply_event(event, has_old_rows=False)
         yield from shard.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
+def api_table_reader(subject: Subject, replica: Replica) -> Result:
+    api, tables = subject.via.api(), [subject.name]
+    request = {"tables": tables, "consumer": f"api-reader-of-{subject.name}", "resume": replica.position}
+    events = api.lines("read-tables", request)
+    for event in events:
+        if "reset_table" in event:
+            replica.rows.clear()
+        for row in event.get("changes", {}).get("rows", []):
+            replica.apply("put" if "row" in row else "delete", row["key"], row.get("row", ""), {})
+    commit = events[-1]["commit"]
+    replica.position = commit["position"]
+    api.call("advance-cursor", {"consumer": commit["cursor"], "streams": tables, "version": commit["version"]})
+    return replica.rows.values()
+
+
+@reader(lambda subject: subject.is_table)
+def cli_table_reader(subject: Subject, replica: Replica) -> Result:
+    for event in subject.via.cli_json("table", "read", subject.name):
+        if event["event"] == "put":
+            replica.apply("put", event["key"], event["row"], {})
+    return replica.rows.values()
 
 
 @reader(lambda subject: subject.is_table)
