@@ -56,7 +56,7 @@ pub(crate) enum CursorVerb {
         /// Expires if not advanced for this long, such as 90s, 10m, 6h or 7d; 0s never expires.
         #[arg(long, value_name = "TIME", value_parser = parse_duration_ms, default_value = "1d")]
         lease: u64,
-        /// Action when the lease expires. With `drop`, the cursor starts after any snapshot.
+        /// Action when the lease expires.
         #[arg(long, value_enum, default_value_t = OnExpiry::Hold)]
         on_expiry: OnExpiry,
         #[command(flatten)]

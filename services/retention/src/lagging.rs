@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use common::internal::LedgerReplica;
-use common::message::Place;
+use common::catalog::Kind;
+use common::internal::{LedgerReplica, Selector};
+use common::message::{Place, StreamState};
 use common::retention::Policy;
 use common::{Knobs, StreamId, Time};
+use futures_util::future::join_all;
 use status::LaggingConsumer;
 
 use crate::abandoned::SEARCHES_PER_PERIOD;
@@ -43,17 +45,22 @@ impl Lagging {
         let mut streams = Vec::from_iter(self.found.iter().copied());
         if !self.interval.is_zero() && cx.host.now().since(self.searched_at) > self.interval {
             self.searched_at = cx.host.now();
-            streams = cx.session.ledger(held_by_cursors).await?.1;
+            streams = cx.session.ledger(with_cursors).await?.1;
         }
         let mut large = Vec::new();
         for some in streams.chunks(cx.settings.described_max) {
             let states = cx.describe_streams(some.to_vec()).await?;
             large.extend(states.into_iter().filter(|of| of.bytes > self.bytes_min));
         }
+        let mut large = held_by_cursors(cx, large).await?;
         large.sort_by_key(|of| core::cmp::Reverse(of.bytes));
+        large.truncate(STREAMS_MAX);
+        let consumers = join_all(large.iter().map(|of| self.consumers_of(cx, of.stream))).await;
         let (mut found, mut report) = (BTreeSet::new(), Vec::<LaggingConsumer>::new());
-        for state in large.into_iter().take(STREAMS_MAX) {
-            for consumer in self.consumers_of(cx, state.stream).await? {
+        for (state, consumers) in large.into_iter().zip(consumers) {
+            // A log server that is down must not fail the pass. The next one asks again.
+            found.extend(consumers.is_err().then_some(state.stream));
+            for consumer in consumers.unwrap_or_default() {
                 found.insert(state.stream);
                 if report.iter().all(|of| of.consumer != consumer) {
                     let (stream, stream_bytes) = (state.stream.0, state.bytes);
@@ -78,9 +85,29 @@ impl Lagging {
     }
 }
 
-/// A stream that keeps everything would be as large without its cursors.
-fn held_by_cursors(ledger: &LedgerReplica) -> Vec<StreamId> {
+/// Leaves out the streams that keep everything anyway. Those with snapshots have that policy too.
+async fn held_by_cursors(
+    cx: Context<'_>,
+    mut states: Vec<StreamState>,
+) -> Result<Vec<StreamState>> {
+    if states.is_empty() {
+        return Ok(states);
+    }
+    let mut unlimited = BTreeSet::from_iter(states.iter().map(|of| of.stream));
+    let select = move |ledger: &LedgerReplica| {
+        unlimited.retain(|id| ledger.stored(*id).policy == Policy::UNLIMITED);
+        unlimited
+    };
+    let (_, unlimited) = cx.session.ledger(select).await?;
+    let selectors = unlimited.iter().flat_map(|id| [Selector::Id(*id), Selector::snapshot_of(*id)]);
+    let catalog = cx.session.look_up(selectors.collect()).await?;
+    let is_compacted =
+        |id| catalog.kind(id) == Some(Kind::Table) || catalog.snapshot_stream(id).is_some();
+    states.retain(|of| !unlimited.contains(&of.stream) || is_compacted(of.stream));
+    Ok(states)
+}
+
+fn with_cursors(ledger: &LedgerReplica) -> Vec<StreamId> {
     let all = ledger.consumers().flat_map(|(name, _)| ledger.streams_of(name).map(|(id, _)| id));
-    let all = BTreeSet::from_iter(all);
-    all.into_iter().filter(|id| ledger.stored(*id).policy != Policy::UNLIMITED).collect()
+    Vec::from_iter(BTreeSet::from_iter(all))
 }

@@ -153,17 +153,24 @@ fn the_status_names_a_consumer_that_holds_much_space_until_it_catches_up() {
     let problems = || node.cli(&["status"]).one_json()["health"]["problems"].to_string();
     run(async {
         let db = connect(&node).await;
-        let stream = db.stream("s").await.unwrap();
-        for consumer in ["slow", "current"] {
-            db.mark_applied(consumer, &[&stream], db.latest_version().await.unwrap())
-                .await
-                .unwrap();
-            for _ in 0..60 {
+        let (stream, table) = (db.stream("s").await.unwrap(), db.table("t").await.unwrap());
+        let mark = async |consumer, stream| {
+            db.mark_applied(consumer, &[stream], db.latest_version().await.unwrap()).await.unwrap();
+        };
+        for consumers in [["slow", "slow-table"], ["current"; 2]] {
+            mark(consumers[0], &stream).await;
+            mark(consumers[1], table.stream()).await;
+            for _ in 0..30 {
                 db.append(&stream, vec![7; 50_000]).await.unwrap();
+                db.append(&stream, vec![7; 50_000]).await.unwrap();
+                put(&db, &table, "a", &"7".repeat(50_000)).await;
+                put(&db, &table, "b", &"7".repeat(50_000)).await;
             }
         }
-        tests::wait_until(|| problems().contains(r#"hold much space: 1, such as \"slow\""#));
-        db.mark_applied("slow", &[&stream], db.latest_version().await.unwrap()).await.unwrap();
+        tests::wait_until(|| problems().contains("hold much space: 2"));
+        mark("slow", &stream).await;
+        tests::wait_until(|| problems().contains(r#"hold much space: 1, such as \"slow-table\""#));
+        mark("slow-table", table.stream()).await;
         tests::wait_until(|| !problems().contains("consumers_lagging"));
     });
 }

@@ -371,7 +371,8 @@ impl Problems<'_> {
         {
             let what =
                 format!("consumers whose cursors hold much space: {count}, such as {first:?}");
-            let action = "Let them catch up or drop their cursors; see `retention.lagging` in `status -o json`.";
+            let action =
+                "Let them catch up, or unsubscribe; see `retention.lagging` in `status -o json`.";
             self.add(Level::Warning, "consumers_lagging", what, action);
         }
         if let Some(percent @ BUDGET_WARNING_PERCENT..) =

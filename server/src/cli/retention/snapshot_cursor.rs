@@ -4,7 +4,7 @@ use anyhow::Result;
 use client::{Client, CursorStart, NewCursor};
 use common::catalog::Kind;
 use common::internal::Selector;
-use common::retention::{Cursor, Expiry};
+use common::retention::Cursor;
 use common::{Code, StreamId, Version};
 use millrace_client::{Database, Limits, SubscribeOptions};
 
@@ -28,15 +28,10 @@ pub(super) async fn create(client: &Client, new: NewCursor) -> Result<Cursor> {
         Err(error) if error.code() == Code::Trimmed => {}
         created => return Ok(created?),
     }
-    // The snapshot cursor would outlast the other.
-    if new.expiry == Expiry::Drop && new.lease_ms > 0 {
-        tracing::warn!("with --on-expiry drop, the cursor starts after the rows of the snapshot");
-        return Ok(client.create_cursor(new).await?);
-    }
     let db = Database::on_client(client.clone(), Limits::default()).await?;
     // A consumer that creates its cursor starts over, also in a table that has replaced another.
     let options = SubscribeOptions::new()
-        .lease_of_new_cursors(new.lease_ms, Expiry::Hold)
+        .lease_of_new_cursors(new.lease_ms, new.expiry)
         .trust_deletions(true);
     db.subscribe_with(name, &[&find_in(&db, client, *stream).await?], options).await?;
     current(client, *stream, name).await
