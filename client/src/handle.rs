@@ -235,12 +235,6 @@ impl SessionHandle {
         self.with(|session, _| read(session.known_catalog())).await
     }
 
-    /// Whether the cluster serves subscriptions by prefix.
-    #[doc(hidden)]
-    pub async fn serves_prefixes(&self) -> Result<bool, Error> {
-        Ok(self.feature_level().await?.has(Feature::PrefixSubscriptions))
-    }
-
     /// Fails unless the cluster's feature level has `feature`.
     #[doc(hidden)]
     pub async fn require(&self, feature: Feature) -> Result<(), Error> {

@@ -76,6 +76,7 @@ pub mod internal {
         ClusterId, ClusterRecord, FileNode, NodeProfile, Setting, Settings, register_copy,
         restore_settings,
     };
+    pub use crate::data::catalog::dropped::{is_dropped, mark_dropped};
     pub use crate::data::catalog::new_stream::{NewStream, creates_typed, skipping_ids, skips_ids};
     pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
     pub use crate::data::catalog::replica::CatalogReplica;

@@ -168,7 +168,7 @@ impl Progress {
         self.refused = None;
         let limit = self.running.get_or_insert(attempt).bytes_max.unwrap_or(u64::MAX);
         self.reservation = (output_bytes_max(state, &self.snapshot).min(limit), REPORT_LAG_PASSES);
-        // It would have to find the older snapshots anew.
+        // It trims below, because `compact` would have to find the older snapshots anew.
         let mut settings = Compaction { trim_through: Version::ZERO, ..pass.settings.clone() };
         settings.bytes_max = attempt.bytes_max;
         settings.rewrites = attempt.space.is_log_full;

@@ -11,10 +11,12 @@
 //! | change of compression | as the creation | as the creation, and `millrace.compression` |
 //! | change of schema or writers | as the creation | as a change of compression, and `millrace.properties.1` |
 //! | deletion | the key of the creation | `millrace.deleted`, empty |
+//! | deletion of a table that subscriptions may finish | as a deletion | as a deletion, and `millrace.dropped`, empty |
 //!
 //! Keys and ids map one to one forever, which readers that predate deletion assert; they ignore headers. The
 //! proxy adds conflict keys for the key, the name and the id.
 
+pub(crate) mod dropped;
 mod forgotten;
 mod fork;
 mod last_cursor;

@@ -254,12 +254,14 @@ impl Database {
             let streams = Vec::from_iter(subscription.streams().iter().cloned().map(Stream));
             let whole_after = subscription.whole_after().0;
             let trimmed = Vec::from_iter(subscription.trimmed_streams().iter().map(|id| id.0));
+            let warning = subscription.warning().map(str::to_owned);
             Ok((
                 Reader::subscription(&connection, subscription),
                 checkpointer,
                 streams,
                 whole_after,
                 trimmed,
+                warning,
             ))
         })
     }

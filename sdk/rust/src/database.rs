@@ -49,7 +49,8 @@ pub struct Limits {
     pub table_replay_ratio_max: u64,
     /// Memory that each table reader uses to cache its file. Default: 64 MiB.
     pub reader_cache_bytes: usize,
-    /// The files of all table readers together. A reader whose file grows beyond that fails. Default: no limit.
+    /// The files of all table readers together. A reader whose file grows beyond that fails. Default: no
+    /// limit.
     pub reader_files_bytes_max: u64,
     /// So many versions stay readable without an open transaction, memory permitting.
     #[doc(hidden)]

@@ -16,6 +16,7 @@ use common::{Knobs, LogBug, StreamId, Time, Version, WallTime};
 use status::AbandonedConsumer;
 
 use crate::context::Context;
+use crate::dropped::Waiting;
 use crate::due::first_version;
 
 /// Searches in each period of `abandoned_after_ms`. Each describes the streams of all idle cursors.
@@ -56,12 +57,11 @@ impl Abandoned {
         }
     }
 
-    /// Returns the abandoned consumers, and the number of cursors that it has dropped. `unseen` has the
-    /// streams that wait for subscriptions by prefix.
+    /// Returns the abandoned consumers, and the number of cursors that it has dropped.
     pub(crate) async fn pass(
         &mut self,
         cx: Context<'_>,
-        unseen: &BTreeMap<StreamId, Vec<String>>,
+        waiting: &[Waiting],
         ages: &VersionAges,
     ) -> Result<(Vec<AbandonedConsumer>, u64)> {
         let is_due = self
@@ -75,7 +75,7 @@ impl Abandoned {
         self.found.retain(|name, _| idle.contains_key(name));
         if is_due {
             self.searched_at = Some(cx.host.now());
-            self.search(cx, &idle, unseen, ages.older_than(after)).await?;
+            self.search(cx, &idle, waiting, ages.older_than(after)).await?;
         }
         let (mut report, mut dropped_count) = (Vec::new(), 0);
         for (name, held) in &self.found {
@@ -96,14 +96,14 @@ impl Abandoned {
         &mut self,
         cx: Context<'_>,
         idle: &BTreeMap<String, Idle>,
-        unseen: &BTreeMap<StreamId, Vec<String>>,
+        waiting: &[Waiting],
         old: Version,
     ) -> Result<()> {
         self.found.clear();
         for (name, Idle { positions, .. }) in idle {
             let mut positions = positions.clone();
-            let own = unseen.iter().filter(|(_, consumers)| consumers.contains(name));
-            positions.extend(own.map(|(stream, _)| (*stream, Version::ZERO)));
+            let own = waiting.iter().filter(|of| of.consumer == *name);
+            positions.extend(own.map(|of| (of.stream, of.after)));
             positions.retain(|_, position| *position < old);
             let mut unread = Vec::new();
             for some in Vec::from_iter(positions.keys().copied()).chunks(cx.settings.described_max)

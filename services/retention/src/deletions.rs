@@ -4,13 +4,13 @@
 //! The earlier ones are swept in turn, because a write that was admitted before a deletion can commit after
 //! the purge.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
 use client::PullFrom;
 use common::catalog::Entry;
-use common::internal::Selector;
+use common::internal::{Selector, is_dropped};
 use common::{StreamId, Version};
 
 use crate::context::Context;
@@ -30,13 +30,29 @@ pub(crate) struct Deletions {
     first_after: Version,
 }
 
+/// The deleted streams that are not known to be purged.
+#[derive(Default)]
+pub(crate) struct Unpurged {
+    pub(crate) streams: BTreeSet<StreamId>,
+    /// The [dropped](crate::dropped) tables among them, with the versions of their deletions.
+    pub(crate) dropped: BTreeMap<StreamId, Version>,
+}
+
+impl Unpurged {
+    pub(crate) fn remove(&mut self, stream: StreamId) {
+        self.streams.remove(&stream);
+        self.dropped.remove(&stream);
+    }
+
+    fn extend(&mut self, other: Self) {
+        self.streams.extend(other.streams);
+        self.dropped.extend(other.dropped);
+    }
+}
+
 impl Deletions {
     /// Adds them to `found`, which has each of them before it is skipped for good.
-    pub(crate) async fn find(
-        &mut self,
-        cx: Context<'_>,
-        found: &mut BTreeSet<StreamId>,
-    ) -> Result<()> {
+    pub(crate) async fn find(&mut self, cx: Context<'_>, found: &mut Unpurged) -> Result<()> {
         let latest = cx.session.read_version().await?;
         // The log may have been rolled back.
         if self.through > latest {
@@ -47,7 +63,7 @@ impl Deletions {
         found.extend(new);
         self.through = through;
         let (swept_through, swept) = read(cx, (self.swept_through, after), SWEPT_BYTES_MAX).await?;
-        if swept.is_empty() && self.swept_through == self.first_after {
+        if swept.streams.is_empty() && self.swept_through == self.first_after {
             self.first_after = swept_through;
         }
         self.swept_through = if swept_through >= after { self.first_after } else { swept_through };
@@ -62,9 +78,9 @@ async fn read(
     cx: Context<'_>,
     (mut after, end): (Version, Version),
     bytes_max: u64,
-) -> Result<(Version, Vec<StreamId>)> {
+) -> Result<(Version, Unpurged)> {
     let (session, mut bytes) = (cx.session, 0);
-    let (mut deleted, mut reused) = (Vec::new(), Vec::new());
+    let (mut deleted, mut reused) = (Unpurged::default(), Vec::new());
     let from = PullFrom::after(vec![StreamId::CATALOG], after).bytes_max(bytes_max.min(1 << 20));
     let mut reader = session.reader(from).await?;
     while after < end && bytes < bytes_max / 2 {
@@ -72,8 +88,12 @@ async fn read(
         for run in pulled.batches.iter().flat_map(|batch| batch.runs()) {
             bytes += run.encoded.len() as u64;
             for record in run.records() {
-                let entry = Entry::from_record(&record?.1.share(&run.encoded))?;
-                deleted.extend(entry.is_deletion().then_some(entry.stream));
+                let record = record?.1.share(&run.encoded);
+                let entry = Entry::from_record(&record)?;
+                deleted.streams.extend(entry.is_deletion().then_some(entry.stream));
+                if entry.is_deletion() && is_dropped(&record) {
+                    deleted.dropped.insert(entry.stream, run.position.version);
+                }
                 reused.extend(
                     entry.reused_name().map(|name| (name.to_owned(), run.position.version)),
                 );
@@ -88,7 +108,7 @@ async fn read(
         {
             let selector = Selector::DeletedAfter(name.clone(), version.minus_saturating(1));
             let catalog = session.look_up(vec![selector]).await?;
-            deleted.extend(
+            deleted.streams.extend(
                 catalog.deleted_with_prefix(&name).filter(|of| of.0 == name).map(|of| of.1),
             );
         }

@@ -1,8 +1,8 @@
 //! The retention passes of one node.
 //!
 //! In each pass, the node of the first proxy trims the streams that are due, purges deleted streams, compacts
-//! the ledger and looks for abandoned and lagging consumers. The other nodes only read the ledger, to report overdue
-//! cursors. Two nodes may safely enforce at once, because floors are raised by transactions (I13).
+//! the ledger and looks for abandoned and lagging consumers. The other nodes only read the ledger, to report
+//! overdue cursors. Two nodes may safely enforce at once, because floors are raised by transactions (I13).
 //!
 //! Consumers cannot renew their leases while the cluster is unavailable. So a lease counts from the node's
 //! start, or from its last failed read of the ledger, if that is later than the renewal.
@@ -27,10 +27,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::abandoned::Abandoned;
 use crate::audit::AuditRetention;
 use crate::context::{Context, Host, IN_FLIGHT, Settings};
+use crate::dropped::Waiting;
 use crate::due::DueStreams;
-use crate::groups;
 use crate::lagging::Lagging;
 use crate::purge::Purge;
+use crate::{groups, snapshot_cursors};
 
 /// The pause after a failure.
 pub const RETRY: Duration = Duration::from_secs(1);
@@ -164,7 +165,15 @@ impl Enforcer<'_> {
         // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
         result = self.purge.pass(cx).await.and(result);
         result = tidy(cx.session).await.and(result);
-        let (abandoned, dropped_count) = self.abandoned.pass(cx, &unseen, &cx.host.ages()).await?;
+        let unseen = unseen.into_iter().flat_map(|(stream, consumers)| {
+            consumers.into_iter().map(move |consumer| Waiting {
+                stream,
+                consumer,
+                after: Version::ZERO,
+            })
+        });
+        let waiting = Vec::from_iter(unseen.chain(self.purge.waiting.drain(..)));
+        let (abandoned, dropped_count) = self.abandoned.pass(cx, &waiting, &cx.host.ages()).await?;
         self.report.cursors_dropped += dropped_count;
         self.report_abandoned(abandoned);
         let lagging = self.lagging.pass(cx).await?;
@@ -202,6 +211,8 @@ impl Enforcer<'_> {
                     self.due.carried_out.insert(stream, floor);
                     if !dropped.is_empty() {
                         cx.host.publish(&self.report);
+                        result =
+                            snapshot_cursors::drop_expired(cx, stream, dropped).await.and(result);
                     }
                 }
                 Err(error) => result = Err(error).with_context(|| format!("{stream}")),

@@ -14,6 +14,7 @@ mod abandoned;
 mod audit;
 mod context;
 mod deletions;
+mod dropped;
 mod due;
 mod enforcer;
 mod groups;
@@ -21,6 +22,7 @@ mod lagging;
 mod last_cursors;
 mod ledger_reads;
 mod purge;
+mod snapshot_cursors;
 mod wakeups;
 
 #[doc(hidden)]

@@ -14,7 +14,8 @@ use common::{LogBug, StreamId, Version};
 use futures_util::future::join_all;
 
 use crate::context::{Context, IN_FLIGHT};
-use crate::deletions::Deletions;
+use crate::deletions::{Deletions, Unpurged};
+use crate::dropped::{self, Waiting};
 use crate::last_cursors;
 
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
@@ -24,8 +25,9 @@ const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 #[derive(Default)]
 pub(crate) struct Purge {
     deletions: Deletions,
-    /// The deleted streams that are not known to be purged.
-    due: BTreeSet<StreamId>,
+    due: Unpurged,
+    /// Those for whom the last pass has kept the records of dropped tables.
+    pub(crate) waiting: Vec<Waiting>,
     /// The highest floor of a deleted stream. The ledger does not keep those.
     pub(crate) highest_floor: Version,
 }
@@ -34,10 +36,12 @@ impl Purge {
     /// Purges every deleted stream that is due, even if some fail.
     pub(crate) async fn pass(&mut self, cx: Context<'_>) -> Result<()> {
         let mut result = self.deletions.find(cx, &mut self.due).await;
-        if self.due.is_empty() {
+        self.waiting.clear();
+        if self.due.streams.is_empty() {
             return result;
         }
-        let (mut due, streams) = (Vec::from_iter(self.due.iter().copied()), self.due.clone());
+        let streams = self.due.streams.clone();
+        let mut due = Vec::from_iter(streams.iter().copied());
         let select = move |ledger: &LedgerReplica| {
             let known = streams.into_iter().filter(|id| ledger.contains(*id));
             BTreeMap::from_iter(known.map(|id| (id, ledger.stored(id))))
@@ -45,9 +49,12 @@ impl Purge {
         let (_, ledger) = cx.session.ledger(select).await?;
         let has_cursors =
             |stream: &StreamId| ledger.get(stream).is_some_and(|of| !of.cursors.is_empty());
+        let has_entries = |stream: &StreamId| {
+            has_cursors(stream) || ledger.get(stream).is_some_and(|of| !of.policy.is_none())
+        };
         if due.iter().any(has_cursors)
             && !cx.has_bug(LogBug::LossUnrecorded)
-            && let Err(error) = last_cursors::record(cx, &self.due).await
+            && let Err(error) = last_cursors::record(cx, &self.due.streams).await
         {
             due.retain(|stream| !has_cursors(stream));
             result = Err(error);
@@ -61,15 +68,21 @@ impl Purge {
                 of.first_offset == of.next_offset && !ledger.contains_key(&of.stream)
             };
             for state in states.extract_if(.., is_purged) {
-                self.due.remove(&state.stream);
+                self.due.remove(state.stream);
             }
+            let waiting = dropped::waiting(cx, &states, &self.due.dropped).await?;
+            let kept = BTreeSet::from_iter(waiting.iter().map(|of| of.stream));
+            self.waiting.extend(waiting);
+            states.retain(|of| !kept.contains(&of.stream) || has_entries(&of.stream));
             for states in states.chunks(IN_FLIGHT) {
-                let start = |state: &StreamState| {
-                    purge(cx, *state, ledger.get(&state.stream).cloned().unwrap_or_default())
+                let start = async |state: &StreamState| {
+                    let retention = ledger.get(&state.stream).cloned().unwrap_or_default();
+                    purge(cx, *state, retention, kept.contains(&state.stream)).await
                 };
                 for purged in join_all(states.iter().map(start)).await {
                     match purged {
-                        Ok(stream) => drop(self.due.remove(&stream)),
+                        Ok(stream) if kept.contains(&stream) => {}
+                        Ok(stream) => self.due.remove(stream),
                         Err(error) => result = Err(error),
                     }
                 }
@@ -88,7 +101,13 @@ async fn delete_orphans(cx: Context<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn purge(cx: Context<'_>, state: StreamState, retention: Retention) -> Result<StreamId> {
+/// The cursors go even if the records are kept, because no checkpoint or compaction can rewrite them.
+async fn purge(
+    cx: Context<'_>,
+    state: StreamState,
+    retention: Retention,
+    keeps_records: bool,
+) -> Result<StreamId> {
     let stream = state.stream;
     // A deletion that was read before an accepted loss must not cost a live stream its records.
     if !cx.session.look_up(vec![Selector::Deleted(stream)]).await?.is_deleted(stream) {
@@ -104,7 +123,7 @@ async fn purge(cx: Context<'_>, state: StreamState, retention: Retention) -> Res
     let has_records =
         state.first_offset < state.next_offset && !cx.has_bug(LogBug::PurgeStopsAtFloor);
     let floor = retention.floor.max(if has_records { state.last_version } else { Version::ZERO });
-    if floor > Version::ZERO {
+    if floor > Version::ZERO && !keeps_records {
         cx.trim(stream, floor).await?;
         commit(cx, vec![last_floor(Change::floor(stream, floor).to_record())]).await?;
     }

@@ -91,11 +91,12 @@ const OPERATIONS_COUNTS: [&str; 10] = [
     "operations.joined_leader_lost",
     "operations.lost_while_impaired",
 ];
-const RETENTION_COUNTS: [&str; 9] = [
+const RETENTION_COUNTS: [&str; 10] = [
     "retention.abandoned",
     "retention.age",
     "retention.audit",
     "retention.cursor",
+    "retention.dropped_table_read",
     "retention.group",
     "retention.lease",
     "retention.loss_recorded",

@@ -10,6 +10,7 @@
 
 mod consumers;
 mod counters;
+mod dropped;
 mod events;
 mod gateway;
 mod history;

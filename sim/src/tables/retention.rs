@@ -7,7 +7,7 @@ use common::internal::Selector;
 use common::message::Place;
 use common::retention::{Expiry, Policy};
 use common::{Code, StreamId, Version};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, join3};
 
 use super::{Application, Phase};
 use crate::services::{Promise, Promises, Rule};
@@ -29,8 +29,14 @@ impl Application {
     pub(super) async fn run_retention(&self, promises: &Promises) {
         let consumer = &Consumer { app: self, promises };
         self.retrying(async || Ok(self.session.request(Session::read_version).await?)).await;
+        let db = &self.retrying(async || self.database().await).await;
         self.reach(Phase::Opened);
-        join_all((0..TASK_COUNT).map(|_| self.repeat(async || Ok(consumer.step().await?)))).await;
+        join3(
+            join_all((0..TASK_COUNT).map(|_| self.repeat(async || Ok(consumer.step().await?)))),
+            self.repeat(async || Box::pin(self.write_or_drop_table(db)).await),
+            self.repeat(async || Box::pin(self.audit_dropped_tables(db)).await),
+        )
+        .await;
         self.wait_for_writers().await;
         // Half of the groups are deleted.
         for (stream, promise) in promises.streams.borrow_mut().iter_mut() {
@@ -44,6 +50,8 @@ impl Application {
             }
             self.workload.awaited.take();
         }
+        self.retrying(async || Box::pin(self.check_dropped_tables(db)).await).await;
+        self.workload.awaited.take();
         self.reach(Phase::Checked);
     }
 }

@@ -1,11 +1,12 @@
 //! `millrace-client` against real nodes.
 
-mod api;
+pub(crate) mod api;
 mod api_server;
 pub(crate) mod catalog;
 mod consumers;
 mod counters;
 mod deletions;
+mod dropped;
 mod engines;
 mod events;
 mod examples;

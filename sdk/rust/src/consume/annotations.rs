@@ -5,7 +5,8 @@
 //!  |<-- changes from one scan -->|<-- changes from the reader's own pull of the catalog
 //! ```
 //!
-//! The state at the start is that of the lookup, with the changes since the start undone.
+//! The state at the start is that of the lookup, with the changes since the start undone. The lookup has
+//! nothing of a deleted stream, so its changes are replayed from the first.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,9 +55,16 @@ impl Annotations {
             all.writers.extend(of.writers.iter().map(|writer| (id, writer.clone())));
         }
         if !streams.is_empty() {
-            all.scan(db, &streams, after, looked_up.max(joined)).await?;
+            let has_deleted = streams.iter().any(|id| catalog.is_deleted(*id));
+            let first = if has_deleted { Version::ZERO } else { after };
+            all.scan(db, &streams, first, looked_up.max(joined)).await?;
         }
         let mut changes = core::mem::take(&mut all.changes);
+        while let Some(change) = changes.pop_front_if(|of| of.version <= after) {
+            if catalog.is_deleted(change.stream) {
+                all.apply(change);
+            }
+        }
         changes.iter().rev().for_each(|change| all.undo(change));
         changes.retain(|change| change.version <= joined);
         Ok(Self { changes, ..all })
@@ -85,14 +93,10 @@ impl Annotations {
 
     pub(super) fn annotate(&mut self, batch: &mut Batch) {
         while let Some(change) = self.changes.pop_front_if(|of| of.version <= batch.version) {
-            let Change { stream, properties: PropertyChange { schema, writer, .. }, .. } = change;
             if change.version == batch.version {
                 batch.commit_time = change.commit_time;
             }
-            self.schemas.extend(schema.map(|schema| (stream, schema)));
-            if let Some((writer, begins)) = writer {
-                self.set_writer(stream, writer, begins);
-            }
+            self.apply(change);
         }
         if !batch.deleted.is_empty() {
             self.writers.retain(|(stream, _)| !batch.deleted.contains(stream));
@@ -127,6 +131,13 @@ impl Annotations {
             after = pulled.through;
         }
         Ok(())
+    }
+
+    fn apply(&mut self, Change { stream, properties, .. }: Change) {
+        self.schemas.extend(properties.schema.map(|schema| (stream, schema)));
+        if let Some((writer, begins)) = properties.writer {
+            self.set_writer(stream, writer, begins);
+        }
     }
 
     fn undo(&mut self, Change { stream, properties, .. }: &Change) {

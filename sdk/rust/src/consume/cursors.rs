@@ -41,6 +41,8 @@ pub(super) struct Cursors {
     pub(super) refusal_of_new: Option<Refusal>,
     /// For the cursors that it creates.
     pub(super) new_lease: Lease,
+    /// Whether a change removes a lease that would drop the cursor.
+    pub(super) ends_leases: bool,
     /// Through this version, the consumer reads rows from before its cursors.
     pub(super) rows_at: Version,
     /// Empty for a reader without cursors, whose starts are only checked.
@@ -87,6 +89,7 @@ impl Cursors {
             accepted_through: None,
             refusal_of_new: None,
             new_lease: Lease::default(),
+            ends_leases: false,
             rows_at: Version::ZERO,
             name: String::new(),
             streams: Arc::new(Mutex::new(streams.collect())),
@@ -301,6 +304,7 @@ impl Cursors {
                 None => trimmed.binary_search(&stream).is_ok(),
             };
             let write = match self.subscription {
+                _ if self.ends_leases && stored.has_lease => Write::Always,
                 Some(id) if is_sparse && stream != id.main => Write::UnlessInherited,
                 // Conflicts with a predecessor's delayed checkpoint, which would look like a rival's.
                 _ if self.writes.is_some() => Write::Always,

@@ -7,21 +7,34 @@ use client::internal::{DeletedEnd, ends_of_deleted};
 use common::LIFE_VERSIONS_MAX;
 use common::catalog::{Catalog, Kind, LastCursor};
 use common::internal::Selector;
+use common::message::StreamState;
 
 use super::Start;
 use super::cursors::Cursors;
+use super::dropped::Dropped;
 use super::follower::Starts;
 use super::prefix::{Progress, last_cursors, lowest_applied};
 use crate::catalog::Effect;
 use crate::stream::Deleted;
 use crate::{Code, Database, Error, Result, StreamId, Version};
 
+/// A deleted stream that [ends](DeletedEnd) after the consumer's position in it.
+#[derive(Clone, Copy)]
+struct Unread {
+    end: DeletedEnd,
+    applied: Version,
+    trimmed_through: Version,
+}
+
+/// Fails if a deleted stream under the prefix has unread records. With `reads_dropped`, it returns those that
+/// the subscription can still read instead.
 pub(super) async fn check_deleted(
     db: &Database,
     prefix: &str,
     (start, progress): (Start, &Progress),
     skip_through: Version,
-) -> Result<()> {
+    reads_dropped: bool,
+) -> Result<Dropped> {
     let after = match start {
         Start::After(version) => lowest_applied([version]),
         _ => {
@@ -29,13 +42,15 @@ pub(super) async fn check_deleted(
             own.chain(progress.applied.or(progress.began)).min()
         }
     };
-    let Some(after) = after.filter(|_| skip_through < Version::MAX) else { return Ok(()) };
+    let Some(after) = after.filter(|_| skip_through < Version::MAX) else {
+        return Ok(Dropped::default());
+    };
     // Nodes up to 0.3.0 can commit a write shortly after the deletion of its stream.
     let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
     let mut deleted = db.deleted_under(prefix, after).await?;
     deleted.retain(|_, of| progress.on_reset.checks(of.kind));
     if deleted.is_empty() {
-        return Ok(());
+        return Ok(Dropped::default());
     }
     let latest = db.latest_version().await?;
     let all_after = |position| deleted.keys().filter_map(move |id| Some((*id, position?)));
@@ -57,14 +72,24 @@ pub(super) async fn check_deleted(
     own.retain(|cursor| deleted.contains_key(&cursor.stream));
     own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
     applied.extend(own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)));
-    check_read(db, &applied, &deleted, (skip_through, latest)).await
+    let mut unread = find_unread(db, &applied, &deleted, (skip_through, latest)).await?;
+    // A recorded cursor stays where it was, while the consumer's checkpoints move its main one.
+    let main = progress.applied.filter(|_| start == Start::Oldest && progress.began.is_some());
+    let readable = unread.iter().filter_map(|(id, of)| {
+        let start = of.applied.max(main.unwrap_or_default());
+        let is_table = deleted[id].kind == Kind::Table;
+        (reads_dropped && is_table && of.trimmed_through <= start).then_some((*id, start))
+    });
+    let dropped = Box::pin(Dropped::find(db, readable.collect(), &deleted)).await?;
+    unread.retain(|id, _| !dropped.contains(*id));
+    check_none(&unread, &deleted).map(|()| dropped)
 }
 
 /// Whether a deleted stream has unread records whose loss no reader has accepted.
 pub(super) async fn has_loss(db: &Database, prefix: &str, progress: &Progress) -> Result<bool> {
-    match check_deleted(db, prefix, (Start::Oldest, progress), progress.accepted).await {
+    match check_deleted(db, prefix, (Start::Oldest, progress), progress.accepted, false).await {
         Err(error) if error.code() == Code::UnknownStream => Ok(true),
-        checked => checked.map(|()| false),
+        checked => checked.map(|_| false),
     }
 }
 
@@ -100,7 +125,8 @@ pub(super) async fn check_replaced(
     let unrecorded = names.iter().filter(|(id, of)| newest.get(&of.name) < Some(id));
     let unrecorded = unrecorded.filter_map(|(id, _)| Some((*id, summarized?)));
     let applied = unrecorded.chain(own.iter().map(|of| (of.stream, of.checkpoint))).collect();
-    check_read(db, &applied, &names, (skip_through, db.latest_version().await?)).await
+    let versions = (skip_through, db.latest_version().await?);
+    check_none(&find_unread(db, &applied, &names, versions).await?, &names)
 }
 
 /// The lowest of the cursors whose records have expired. It may have been on any deleted stream.
@@ -108,13 +134,12 @@ fn summarized_checkpoint(cursors: &[LastCursor]) -> Option<Version> {
     cursors.iter().filter(|cursor| cursor.is_summary()).map(|cursor| cursor.checkpoint).min()
 }
 
-/// Fails if one of the deleted streams [ends](DeletedEnd) after its position in `applied`.
-async fn check_read(
+async fn find_unread(
     db: &Database,
     applied: &Starts,
     deleted: &BTreeMap<StreamId, Deleted>,
     (skip_through, latest): (Version, Version),
-) -> Result<()> {
+) -> Result<BTreeMap<StreamId, Unread>> {
     let states = db.describe_all(&Vec::from_iter(applied.keys().copied()), latest).await?;
     let tables = applied.keys().map(|id| &deleted[id]).filter(|of| of.kind == Kind::Table);
     let names = Vec::from_iter(tables.map(|of| Selector::Name(of.name.clone())));
@@ -122,9 +147,19 @@ async fn check_read(
     let is_replaced =
         |id| deleted[&id].kind == Kind::Table && live.find(&deleted[&id].name).is_some();
     let ends = db.retrying(|| ends_of_deleted(&db.0.session, &states, is_replaced)).await?;
-    let unread = ends.into_iter().filter(|(id, end)| end.version() > skip_through.max(applied[id]));
-    let Some((id, end)) = unread.max_by_key(|(_, end)| end.version()) else { return Ok(()) };
-    let (name, applied) = (&deleted[&id].name, applied[&id]);
+    let all = states.iter().map(|&StreamState { stream, trimmed_through, .. }| {
+        (stream, Unread { end: ends[&stream], applied: applied[&stream], trimmed_through })
+    });
+    Ok(all.filter(|(_, of)| of.end.version() > skip_through.max(of.applied)).collect())
+}
+
+fn check_none(
+    unread: &BTreeMap<StreamId, Unread>,
+    deleted: &BTreeMap<StreamId, Deleted>,
+) -> Result<()> {
+    let last = unread.iter().max_by_key(|(_, of)| of.end.version());
+    let Some((id, &Unread { end, applied, .. })) = last else { return Ok(()) };
+    let name = &deleted[id].name;
     let problem = match end {
         DeletedEnd::Record(_) => {
             format!(

@@ -11,6 +11,7 @@ use futures_util::{Stream, stream};
 use super::annotations::Annotations;
 use super::changes::Changes;
 use super::cursors::Cursors;
+use super::dropped::PastChange;
 use super::follower::Follower;
 use super::hold::Hold;
 use super::positions::Positions;
@@ -28,6 +29,7 @@ pub(super) struct Delivery {
     annotations: Option<Annotations>,
     /// See [`Reset::deletions`](super::reset::Reset::deletions).
     resets: BTreeSet<(Version, String)>,
+    past_changes: BTreeSet<(Version, PastChange)>,
     /// Those among its streams.
     tables: BTreeSet<StreamId>,
     hold: Option<Hold>,
@@ -69,6 +71,7 @@ impl Delivery {
             snapshots: Snapshots::default(),
             annotations,
             resets: BTreeSet::new(),
+            past_changes: BTreeSet::new(),
             tables,
             hold,
             pulled: VecDeque::new(),
@@ -80,6 +83,10 @@ impl Delivery {
             watermarks: None,
             failure: None,
         }
+    }
+
+    pub(super) fn with_past_changes(self, past_changes: BTreeSet<(Version, PastChange)>) -> Self {
+        Self { past_changes, ..self }
     }
 
     /// A prefix comes with the streams that are listed beside it.
@@ -138,6 +145,16 @@ impl Delivery {
     }
 
     fn annotate(&mut self, batch: &mut Batch) {
+        for (version, change) in self.past_changes.extract_if(.., |(at, _)| *at <= batch.version) {
+            match change {
+                PastChange::Created(stream, name) => batch.created.push((stream, name)),
+                PastChange::Deleted(table) => {
+                    self.tables.remove(&table);
+                    self.follower.note_deletion(table, version);
+                    batch.deleted.push(table);
+                }
+            }
+        }
         self.annotations.iter_mut().for_each(|of| of.annotate(batch));
         self.last.1 = batch.commit_time;
         while self.resets.first().is_some_and(|(version, _)| *version <= batch.version) {
@@ -152,7 +169,8 @@ impl Delivery {
         }
         let annotated = self.annotations.as_ref().and_then(Annotations::next_version);
         let reset = self.resets.first().map(|(version, _)| *version);
-        let due = [annotated, reset, self.end].into_iter().flatten().min();
+        let changed = self.past_changes.first().map(|(version, _)| *version);
+        let due = [annotated, reset, changed, self.end].into_iter().flatten().min();
         if let Some(version) = self.snapshots.next_version() {
             let mut batch = self.next_through(version.min(due.unwrap_or(version))).await?;
             self.snapshots.fill(&mut batch).await?;

@@ -6,6 +6,7 @@ mod cursor_writes;
 mod cursors;
 mod deleted;
 mod delivery;
+mod dropped;
 mod feed;
 mod follower;
 mod hold;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use client::PullFrom;
 use client::internal::last_cursors_catalog;
 use common::catalog::{Entry, Kind, LastCursor, PREFIX_STREAMS, is_under_prefix};
-use common::internal::{LedgerReplica, LedgerScope, Selector, SubscriptionId};
+use common::internal::{Feature, LedgerReplica, LedgerScope, Selector, SubscriptionId};
 
 use super::cursors::{Cursors, Stored};
 use super::follower::Starts;
@@ -40,29 +40,30 @@ pub(super) struct Progress {
     pub(super) on_reset: OnReset,
 }
 
-/// The stream that stands for `prefix`. Without one, a subscription keeps the limits of earlier releases.
-pub(super) async fn stream_of(db: &Database, prefix: &str) -> Result<Option<StreamId>> {
+/// The stream that stands for `prefix`, or the warning for a subscription that cannot have it. That one goes
+/// on with the limits of 0.3.0, because programs of that release may lack the grant.
+pub(super) async fn stream_of(db: &Database, prefix: &str) -> Result<Result<StreamId, String>> {
     let (session, name) = (&db.0.session, format!("{PREFIX_STREAMS}{prefix}"));
     let ensure = || async {
         let found = session.find_of_kind(name.clone(), Kind::Internal).await?;
         let Some(id) = found else {
-            let is_served = session.serves_prefixes().await?;
-            return if is_served {
-                session.ensure_internal(name.clone()).await.map(Some)
-            } else {
-                Ok(None)
-            };
+            session.require(Feature::PrefixSubscriptions).await?;
+            return session.ensure_internal(name.clone()).await;
         };
         // A cursor on it needs the permission to read it.
         let mut reader =
             session.reader(PullFrom::after(vec![id], Version::ZERO).bytes_max(1)).await?;
-        reader.next(Version(1)).await.map(|_| found)
+        reader.next(Version(1)).await.map(|_| id)
     };
-    let impossible = [Code::BadName, Code::WrongKind, Code::PermissionDenied, Code::DiskFull];
+    let impossible =
+        [Code::BadName, Code::WrongKind, Code::PermissionDenied, Code::DiskFull, Code::Unsupported];
     db.retrying(|| async {
         match ensure().await {
-            Err(error) if impossible.contains(&error.code()) => Ok(None),
-            found => found,
+            Err(error) if impossible.contains(&error.code()) => Ok(Err(format!(
+                "the subscription to the prefix {prefix:?} retains no dropped table, and no stream that is \
+                 created while it is stopped, because it cannot use {name}: {error}"
+            ))),
+            found => found.map(Ok),
         }
     })
     .await

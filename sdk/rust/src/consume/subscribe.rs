@@ -14,6 +14,7 @@ use super::annotations::Annotations;
 use super::cursors::{Cursors, Lease, Stored};
 use super::deleted::{check_deleted, check_replaced, has_loss};
 use super::delivery::Delivery;
+use super::dropped::{Dropped, PastChange};
 use super::follower::{Starts, resolve};
 use super::oldest::{self, Oldest};
 use super::positions::{Positions, SnapshotCursor};
@@ -43,6 +44,7 @@ pub struct SubscribeOptions {
     trusts_deletions: bool,
     refusal_of_new: Option<Refusal>,
     new_lease: Lease,
+    ends_leases: bool,
 }
 
 /// Who opens a subscription. That decides what a start after a version does to the cursors.
@@ -67,6 +69,7 @@ pub(super) struct Opened {
     pub(super) begins_unfinished: bool,
     pub(super) origin: Origin,
     pub(super) reset: Reset,
+    pub(super) warning: Option<String>,
     /// See [`Positions::numbers`].
     numbers: Vec<u64>,
 }
@@ -119,6 +122,7 @@ impl Database {
             ),
             OnReset::Deliver => Box::pin(Resumer::open(self, consumer, streams, options)).await?,
         };
+        subscription.warning().inspect(|warning| tracing::warn!("{warning}"));
         self.warn_of_incomplete_topics(&Vec::from_iter(subscription.streams())).await;
         Ok(subscription)
     }
@@ -154,9 +158,13 @@ impl Database {
         let given = start.given();
         // The listing has every stream that was created through this version, and so before `main`.
         let (mut listed_at, mut matching, mut main) = (None, Vec::new(), None);
+        let mut warning = None;
         if let Some(prefix) = prefix {
             if consumer.is_some_and(|name| check_name(name).is_ok()) {
-                main = prefix::stream_of(self, prefix).await?;
+                match prefix::stream_of(self, prefix).await? {
+                    Ok(stream) => main = Some(stream),
+                    Err(text) => warning = Some(text),
+                }
             }
             listed_at = Some(self.latest_at_least(given).await?);
             matching = self.streams_with_prefix(prefix).await?;
@@ -200,13 +208,13 @@ impl Database {
         cursors.on_reset = options.on_reset;
         cursors.check_count(0)?;
         let position = (start, lost);
-        let mut reset =
-            Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position, opener)).await?;
+        let mut reset = Box::pin(Reset::find(&cursors, &all, prefix.as_deref(), position)).await?;
         if reset.is_restore {
             options.start = Start::Oldest;
         }
         let (start, given) = (options.start, options.start.given());
-        let mut progress = options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
+        let (mut progress, mut dropped) =
+            options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
         reset.drop_cursors(&cursors).await?;
         let is_unseen =
             |of: &&Stream| skips && stored.get(&of.id).is_some_and(|of| of.position.is_none());
@@ -214,16 +222,22 @@ impl Database {
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
         cursors.refusal_of_new = options.refusal_of_new.clone();
         cursors.new_lease = options.new_lease;
+        cursors.ends_leases = options.ends_leases;
         let mut positions =
             open_cursors(&cursors, (start, &reset), opener, latest, &matching, &progress).await?;
         cursors.refusal_of_new = None;
+        cursors.ends_leases = false;
         // A stream that was deleted meanwhile is not read, so it must have no unread records either.
         let is_read = |stream: &Stream| positions.starts.contains_key(&stream.id);
         if let Some(prefix) = prefix.as_ref().filter(|_| !all.iter().copied().all(is_read)) {
             self.0.session.check_not_deleted(listed.iter().copied().collect()).await?;
-            check_deleted(self, prefix, (start, &progress), options.unchecked_through()).await?;
+            dropped = options.check_deleted(&cursors, prefix, &progress).await?;
             all.retain(|stream| is_read(stream));
         }
+        all.retain(|stream| !dropped.contains(stream.id));
+        all.extend(dropped.streams());
+        positions.starts.extend(dropped.starts());
+        let past_changes = dropped.changes(&all, listed_at.unwrap_or(latest));
         positions.skip_through(given);
         if options.with_rows && opener != Opener::Itself {
             Box::pin(rewind_tables(self, &all, &mut positions)).await?;
@@ -256,7 +270,9 @@ impl Database {
         let origin = annotations.as_ref().filter(|_| prefix.is_none());
         let origin =
             origin.map(|of| Origin { schemas: of.schemas(), checkpoints }).unwrap_or_default();
-        let prefix = prefix.clone().map(|prefix| (prefix, listed));
+        let unlisted = dropped.streams().map(Stream::id);
+        let prefix =
+            prefix.clone().map(|prefix| (prefix, listed.into_iter().chain(unlisted).collect()));
         let end_of_scan = match consumer {
             _ if options.refusal_of_new.is_some() => Version::ZERO,
             // The cursors may be at a newer snapshot than the one that it reads.
@@ -264,9 +280,17 @@ impl Database {
             None => listed_at.unwrap_or(latest).max(whole_after),
             Some(_) => Version::ZERO,
         };
+        // A name has one stream at a time.
+        let successors = past_changes.iter().filter_map(|(_, change)| match change {
+            PastChange::Created(stream, _) => Some(*stream),
+            PastChange::Deleted(_) => None,
+        });
+        let successors = BTreeSet::from_iter(successors);
         let batches =
             Delivery::new(cursors.clone(), &all, positions, annotations, (after, end_of_scan))
+                .with_past_changes(past_changes)
                 .into_subscription(checkpoint, reset.deletions.clone(), prefix, options.watermarks);
+        all.retain(|stream| !successors.contains(&stream.id));
         let streams =
             BTreeMap::from_iter(all.into_iter().map(|stream| (stream.id, stream.clone())));
         let streams = streams.into_values().collect();
@@ -281,6 +305,7 @@ impl Database {
             begins_unfinished,
             origin,
             reset,
+            warning,
             numbers,
         })
     }
@@ -311,9 +336,9 @@ impl SubscribeOptions {
     }
 
     /// Continues when one of its streams is deleted, and names it in
-    /// [`Batch::deleted`](crate::Batch::deleted). It needs a [prefix](SubscribeOptions::prefix). A deleted
-    /// stream's records are soon trimmed, and a subscription that has not read them by then fails with
-    /// [`Code::Trimmed`].
+    /// [`Batch::deleted`](crate::Batch::deleted). It needs a [prefix](SubscribeOptions::prefix). It gets all
+    /// records of a [dropped](crate::Transaction::delete_table) table, also after a restart. Those of other
+    /// deleted streams are soon trimmed, and it fails with [`Code::Trimmed`] if it has not read them by then.
     pub fn continue_after_deletions(self) -> Self {
         Self { on_deletion: OnDeletion::Continue, ..self }
     }
@@ -359,6 +384,12 @@ impl SubscribeOptions {
         Self { new_lease: Lease { ms, expiry }, ..self }
     }
 
+    /// Removes the leases that would drop its cursors.
+    #[doc(hidden)]
+    pub fn end_leases(self) -> Self {
+        Self { ends_leases: true, ..self }
+    }
+
     /// After this long without records, but at least 10 ms, delivers an empty batch with the latest version.
     /// It has the previous batch's commit time.
     pub fn watermarks(self, interval: Duration) -> Self {
@@ -397,9 +428,17 @@ impl SubscribeOptions {
         cursors: &mut Cursors,
         (listed, all): (&[&Stream], &[&Stream]),
         listed_at: Option<Version>,
-    ) -> Result<Progress> {
+    ) -> Result<(Progress, Dropped)> {
         let (given, unchecked_through) = (self.start.given(), self.unchecked_through());
-        let exempt = all.iter().filter(|of| !self.on_reset.checks(of.kind));
+        let (mut progress, mut dropped) = (Progress::default(), Dropped::default());
+        if let Some(prefix) = &self.prefix {
+            progress = prefix::progress(cursors, prefix).await?;
+            dropped = self.check_deleted(cursors, prefix, &progress).await?;
+        }
+        let dropped_names = BTreeSet::from_iter(dropped.streams().map(Stream::name));
+        let exempt = all
+            .iter()
+            .filter(|of| !self.on_reset.checks(of.kind) || dropped_names.contains(of.name()));
         let exempt = BTreeSet::from_iter(exempt.map(|of| of.id));
         let listed = &BTreeSet::from_iter(listed.iter().map(|of| of.id)) - &exempt;
         if given > Version::ZERO {
@@ -408,10 +447,8 @@ impl SubscribeOptions {
             check_replaced(cursors, &listed, unchecked_through).await?;
         }
         let Some((prefix, now)) = self.prefix.as_ref().zip(listed_at) else {
-            return Ok(Progress::default());
+            return Ok((progress, dropped));
         };
-        let progress = prefix::progress(cursors, prefix).await?;
-        check_deleted(&cursors.db, prefix, (self.start, &progress), unchecked_through).await?;
         let accepted = given.max(self.skip_deleted_through).min(now);
         if cursors.prefix_stream().is_some()
             && accepted > progress.accepted
@@ -419,7 +456,21 @@ impl SubscribeOptions {
         {
             cursors.accepted_through = Some(accepted);
         }
-        Ok(progress)
+        Ok((progress, dropped))
+    }
+
+    async fn check_deleted(
+        &self,
+        cursors: &Cursors,
+        prefix: &str,
+        progress: &Progress,
+    ) -> Result<Dropped> {
+        // A dropped table has lost its snapshot, and so its rows at the start.
+        let reads_dropped = self.on_deletion == OnDeletion::Continue
+            && cursors.prefix_stream().is_some()
+            && !self.with_rows;
+        let position = (self.start, progress);
+        check_deleted(&cursors.db, prefix, position, self.unchecked_through(), reads_dropped).await
     }
 
     const fn unchecked_through(&self) -> Version {

@@ -26,6 +26,7 @@ pub struct Subscription {
     streams: Vec<Stream>,
     whole_after: Version,
     begins_unfinished: bool,
+    warning: Option<String>,
     pub(super) origin: Origin,
 }
 
@@ -231,12 +232,27 @@ impl Subscription {
         self.begins_unfinished
     }
 
+    /// Why a subscription by prefix retains less than it should, if it does. It is also logged through
+    /// `tracing`.
+    #[must_use]
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+
     pub(super) fn new(opened: Opened) -> Self {
         let Opened {
-            cursors, streams, pull, after, whole_after, begins_unfinished, origin, ..
+            cursors,
+            streams,
+            pull,
+            after,
+            whole_after,
+            begins_unfinished,
+            warning,
+            origin,
+            ..
         } = opened;
         let checkpointer = Checkpointer(Arc::new(Delivered { cursors, through: after }.into()));
-        Self { pull, checkpointer, streams, whole_after, begins_unfinished, origin }
+        Self { pull, checkpointer, streams, whole_after, begins_unfinished, warning, origin }
     }
 
     /// Delivers the batches that `wrap` makes of its own.

@@ -1,7 +1,7 @@
 //! Creates, changes and deletes tables in one commit with a transaction's rows.
 
 use common::catalog::{Catalog, Kind, check_name};
-use common::internal::{Feature, Selector};
+use common::internal::{Feature, Selector, mark_dropped};
 
 use super::{Buffer, Transaction};
 use crate::schema::{declared, deleted, new_typed};
@@ -33,19 +33,18 @@ impl Transaction {
         Ok(Table::uncommitted(db, created.await?, self))
     }
 
-    /// Deletes a table with the commit, as [`Database::delete`](crate::Database::delete) does. Fails with
-    /// [`Code::SchemaMismatch`] if its schema has changed since it was opened.
+    /// Deletes a table with the commit. Unlike [`Database::delete`](crate::Database::delete), it keeps the
+    /// records until each subscription by prefix has read them. Fails with [`Code::SchemaMismatch`] if the
+    /// table's schema has changed since it was opened.
     pub async fn delete_table(&self, table: &Table) -> Result<()> {
         let id = self.id_of(table)?;
         let change =
             self.change_catalog(Selector::with_companions(id).collect(), |buffer, catalog| {
                 check_unchanged(&catalog, &table.stream)?;
-                for entry in [id]
-                    .into_iter()
-                    .chain(catalog.companions(id))
-                    .filter_map(|id| catalog.deletion(id))
-                {
-                    buffer.record(StreamId::CATALOG, &entry.to_record());
+                let own = catalog.deletion(id).map(|entry| mark_dropped(entry.to_record()));
+                let companions = catalog.companions(id).filter_map(|id| catalog.deletion(id));
+                for record in own.into_iter().chain(companions.map(|entry| entry.to_record())) {
+                    buffer.record(StreamId::CATALOG, &record);
                 }
                 buffer.delete_table(&table.stream);
                 Ok(())

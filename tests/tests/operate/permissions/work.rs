@@ -85,6 +85,8 @@ fn a_subscription_by_prefix_needs_only_to_read_its_streams() {
         for (db, consumer, prefix) in [(&app, "billing", "shop."), (&narrow, "narrow", "shop.0")] {
             let options = SubscribeOptions::new().prefix(prefix);
             let mut subscription = db.subscribe_with(consumer, &[], options).await.unwrap();
+            let warning = subscription.warning().map(|text| text.contains("permission_denied"));
+            assert_eq!(warning, (consumer == "narrow").then_some(true));
             assert_eq!(subscription.next_batch().await.unwrap().version, version);
             subscription.checkpoint(version).await.unwrap();
         }

@@ -211,7 +211,9 @@ class Database(Runner, Closing):
         )
         choices = (skip_deleted_through, continue_after_deletions, annotate, deliver_resets)
         opening = self._handle.subscribe(consumer, sources, position, prefix, watermarks, choices)
-        reader, checkpointer, found, whole_after, trimmed = await wait(opening)
+        reader, checkpointer, found, whole_after, trimmed, warning = await wait(opening)
+        if warning:
+            _warn(warning)
         return Subscription(reader, checkpointer, Decoder(found), whole_after, _names(found, trimmed))
 
     async def read_tables(

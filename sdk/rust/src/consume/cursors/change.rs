@@ -11,7 +11,7 @@ use client::{Error, Transaction};
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
 };
-use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor};
+use common::retention::{CURSORS_MAX, CURSORS_OF_STREAM_MAX, Change, Cursor, Expiry};
 use futures_util::future::BoxFuture;
 
 use super::{Cursors, Lease};
@@ -274,6 +274,7 @@ impl Cursors {
         main_position: Option<Version>,
     ) -> Result<Option<Change>, Error> {
         let kept = stored.cursor.map(|old| Lease { ms: old.lease_ms, expiry: old.expiry });
+        let kept = kept.filter(|old| !self.ends_leases || old.expiry != Expiry::Drop);
         let Lease { ms: lease_ms, expiry } = kept.unwrap_or(self.new_lease);
         let cursor = Cursor { through, lease_ms, expiry, renewed: WallTime(0) };
         let old = match stored.cursor {

@@ -114,7 +114,8 @@ impl Database {
         if let Some(stream) = tables.iter().find(|of| !of.is_table()) {
             return Err(Error::new(Code::WrongKind, format!("{:?} is not a table", stream.name)));
         }
-        let selection = options.selection(&names);
+        let log_id = self.retrying(|| self.0.session.log_id()).await?;
+        let selection = options.selection(log_id.unwrap_or_default(), &names);
         if let Some(position) = options.position {
             options.after = Some(self.version_to_resume(position, selection).await?);
         }

@@ -47,8 +47,8 @@ impl TableReaderOptions {
         Self { consumer: Some(name.into()), ..self }
     }
 
-    /// Resumes after a commit that the caller has stored with the rows. If that is of other tables or another
-    /// shard, or a salvage may have lost its rows, every table begins with a reset.
+    /// Resumes after a commit that the caller has stored with the rows. If that is of another cluster, shard
+    /// or set of tables, or a salvage may have lost its rows, every table begins with a reset.
     pub fn resume(self, position: TablePosition) -> Self {
         Self { position: Some(position), ..self }
     }
@@ -99,10 +99,10 @@ impl TableReaderOptions {
         Some(if count == 1 { consumer.clone() } else { format!("{consumer}/{index}-of-{count}") })
     }
 
-    /// A hash of the shard and the sorted names. Consumers store it, so it must never change.
-    pub(super) fn selection(&self, names: &[String]) -> u64 {
+    /// A hash of the log, the shard and the sorted names. Consumers store it, so it must never change.
+    pub(super) fn selection(&self, log_id: u64, names: &[String]) -> u64 {
         let Shard { index, count } = self.shard;
-        xxh3_64(format!("{index} {count} {}", names.join(" ")).as_bytes())
+        xxh3_64(format!("{log_id} {index} {count} {}", names.join(" ")).as_bytes())
     }
 
     pub(super) fn check(&self) -> Result<()> {
@@ -159,7 +159,7 @@ impl Default for Shard {
 #[test]
 fn the_hashes_of_keys_and_selections_are_frozen() {
     let names = ["a".to_owned(), "b".to_owned()];
-    assert_eq!(TableReaderOptions::new().shard(1, 2).selection(&names), xxh3_64(b"1 2 a b"));
+    assert_eq!(TableReaderOptions::new().shard(1, 2).selection(9, &names), xxh3_64(b"9 1 2 a b"));
     let shard_of =
         |key: &str| (0..7).position(|index| Shard { index, count: 7 }.has(key.as_bytes()));
     assert_eq!(["", "[1]", "[2]"].map(shard_of), [4, 4, 0].map(Some));

@@ -5,9 +5,9 @@ use core::str::FromStr;
 
 use crate::{Code, Error, Result, Version};
 
-/// A commit of a [`TableReader`](super::TableReader). Beside the version, it identifies the tables and the
-/// shard. Store it as its text, which has at most 37 characters. The default is before all rows, and its text
-/// is empty.
+/// A commit of a [`TableReader`](super::TableReader). Beside the version, it identifies the cluster, the
+/// tables and the shard. Store it as its text, which has at most 37 characters. The default is before all
+/// rows, and its text is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TablePosition {
     pub(super) version: Version,

@@ -14,7 +14,6 @@ use common::internal::Selector;
 pub(super) use self::resumer::{Resumer, is_reset_due};
 use super::cursors::{Cursors, Stored};
 use super::prefix::lowest_applied;
-use super::subscribe::Opener;
 use crate::{Database, Error, Result, Start, Stream, StreamId, Version};
 
 /// What a subscription does if its consumer may have rows that a table has lost without a record.
@@ -75,7 +74,6 @@ impl Reset {
         streams: &[&Stream],
         prefix: Option<&str>,
         (start, lost): (Start, Option<Lost>),
-        opener: Opener,
     ) -> Result<Self> {
         let (db, mut reset) = (&cursors.db, Self::default());
         let tables = Vec::from_iter(streams.iter().copied().filter(|of| of.is_table()));
@@ -85,7 +83,7 @@ impl Reset {
             false => None,
         };
         let lost = match rollback.filter(|of| of.has_salvaged(given)) {
-            Some(rollback) => lost_by_salvage(cursors, &tables, (rollback, given), opener).await?,
+            Some(rollback) => lost_by_salvage(cursors, &tables, (rollback, given)).await?,
             None => lost,
         };
         if let Some(Lost { restored, error }) = lost {
@@ -217,16 +215,16 @@ impl Reset {
 }
 
 /// A salvage abandons no version. So only a cursor that was written since shows that the consumer has started
-/// over, and a running one has not.
+/// over. A reset writes one before the consumer has stored anything, so it is repeated.
 async fn lost_by_salvage(
     cursors: &Cursors,
     tables: &[&Stream],
     (rollback, position): (Rollback, Version),
-    opener: Opener,
 ) -> Result<Option<Lost>> {
     let stored = cursors.stored().await?;
-    let is_stale =
-        |of: Stored| opener == Opener::Itself || of.position.is_none() || of.is_restored(rollback);
+    let is_stale = |of: Stored| {
+        cursors.on_reset == OnReset::Deliver || of.position.is_none() || of.is_restored(rollback)
+    };
     Ok(tables.iter().find(|of| is_stale(stored[&of.id])).map(|table| Lost {
         restored: position,
         error: rollback.refusal(cursors.name(), &table.name).into(),

@@ -1,0 +1,154 @@
+//! A subscription by prefix finishes the tables that a transaction has dropped.
+
+use millrace_client::{Batch, Start, StreamId, SubscribeOptions, Subscription, Version};
+use tests::eventually;
+
+use super::catalog::create_many;
+use super::*;
+
+#[test]
+fn a_stopped_subscription_reads_a_dropped_table_and_then_frees_it() {
+    // With the idle streams, it reads in rounds.
+    for (idle_count, stores_version) in [(0, false), (0, true), (300, false)] {
+        with_node(async |node, db| {
+            create_many(&node.client().await, idle_count).await;
+            let seen = typed(&db, "order-seen").await;
+            let kept = typed(&db, "order-kept").await;
+            let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+            insert(&db, &[&seen, &kept], 1).await;
+            let first = next_with_records(&mut audit).await.version;
+            audit.checkpoint(first).await.unwrap();
+            drop(audit);
+
+            let unseen = typed(&db, "order-unseen").await;
+            insert(&db, &[&seen, &kept, &unseen], 2).await;
+            insert(&db, &[&seen, &kept], 3).await;
+            for table in [&seen, &unseen] {
+                db.run(async |tx| tx.delete_table(table).await).await.unwrap();
+            }
+            let successor = typed(&db, "order-seen").await;
+            let last = insert(&db, &[&successor], 4).await;
+            wait_for_purge(node, &db).await;
+
+            let resume = async |stored| {
+                let start = if stores_version { Start::After(stored) } else { Start::Oldest };
+                db.subscribe_with("audit", &[], options().start(start)).await.unwrap()
+            };
+            let [seen, kept, unseen, successor] =
+                [seen, kept, unseen, successor].map(|table| table.stream().id());
+            let mut audit = resume(first).await;
+            let named = audit.streams().iter().filter(|of| of.name() == "order-seen");
+            assert_eq!(Vec::from_iter(named.map(|of| of.id())), [seen]);
+            let batch = next_with_records(&mut audit).await;
+            assert_eq!(keys(&batch), [seen, kept, unseen].map(|id| (id, "[2]".into())));
+            audit.checkpoint(batch.version).await.unwrap();
+            drop(audit);
+
+            let mut audit = resume(batch.version).await;
+            let (mut records, mut deleted, mut created) = (Vec::new(), Vec::new(), Vec::new());
+            while audit.position() < last {
+                let batch = audit.next_batch().await.unwrap();
+                assert!(!batch.may_be_partial, "{batch:?}");
+                audit.checkpoint(batch.version).await.unwrap();
+                records.extend(keys(&batch));
+                deleted.extend(batch.deleted);
+                created.extend(batch.created);
+            }
+            let expected = [(seen, "[3]"), (kept, "[3]"), (successor, "[4]")];
+            assert_eq!(records, expected.map(|(id, key)| (id, key.into())));
+            assert_eq!((deleted, created), (vec![seen], vec![(successor, "order-seen".into())]));
+            let is_freed = async || is_empty(node, seen).await && is_empty(node, unseen).await;
+            eventually("the dropped tables are trimmed", is_freed).await;
+            drop((audit, resume(last).await));
+        });
+    }
+}
+
+#[test]
+fn a_lagging_subscription_reads_a_dropped_table_with_its_schema() {
+    for idle_count in [0, 300] {
+        with_node(async |node, db| {
+            create_many(&node.client().await, idle_count).await;
+            let table = typed(&db, "order-a").await;
+            let running = db.subscribe_with("running", &[], options().annotate()).await.unwrap();
+            drop(db.subscribe_with("stopped", &[], options()).await.unwrap());
+            insert(&db, &[&table], 1).await;
+            db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+            wait_for_purge(node, &db).await;
+            let stopped = db.subscribe_with("stopped", &[], options().annotate()).await.unwrap();
+            for mut audit in [running, stopped] {
+                let (mut batch, mut schemas) = (audit.next_batch().await.unwrap(), Vec::new());
+                schemas.append(&mut batch.schemas);
+                while batch.records.is_empty() {
+                    batch = audit.next_batch().await.unwrap();
+                    schemas.append(&mut batch.schemas);
+                }
+                assert_eq!(keys(&batch), [(table.stream().id(), "[1]".into())]);
+                assert!(schemas.iter().any(|(id, _)| *id == table.stream().id()), "{schemas:?}");
+                audit.checkpoint(batch.version).await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_forced_deletion_or_the_end_of_the_subscription_frees_the_table() {
+    with_node(async |node, db| {
+        let [forced, dropped] = [typed(&db, "order-a").await, typed(&db, "order-b").await];
+        let kept = db.stream("order-c").await.unwrap();
+        drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+        insert(&db, &[&forced, &dropped], 1).await;
+        db.run(async |tx| tx.delete_table(&dropped).await).await.unwrap();
+        let strict = SubscribeOptions::new().prefix("order-");
+        assert_eq!(code(db.subscribe_with("audit", &[], strict).await), Code::UnknownStream);
+        db.delete(forced.stream()).await.unwrap();
+        assert_eq!(code(db.subscribe_with("audit", &[], options()).await), Code::UnknownStream);
+        eventually("the forced one", async || is_empty(node, forced.stream().id()).await).await;
+        assert!(!is_empty(node, dropped.stream().id()).await);
+
+        db.unsubscribe("audit", &[&kept]).await.unwrap();
+        eventually("the dropped one", async || is_empty(node, dropped.stream().id()).await).await;
+    });
+}
+
+fn options() -> SubscribeOptions {
+    SubscribeOptions::new().prefix("order-").continue_after_deletions()
+}
+
+async fn typed(db: &Database, name: &str) -> Table {
+    db.typed_table(name, &"id bigint primary key".parse().unwrap()).await.unwrap()
+}
+
+async fn insert(db: &Database, tables: &[&Table], id: u64) -> Version {
+    let (key, row) = (format!("[{id}]"), format!(r#"{{"id":{id}}}"#));
+    let write = async |tx: millrace_client::Transaction| {
+        tables.iter().try_for_each(|table| tx.put(table, &key, &row))
+    };
+    db.run_with(millrace_client::RunOptions::new(), write).await.unwrap().version
+}
+
+async fn next_with_records(subscription: &mut Subscription) -> Batch {
+    loop {
+        let batch = subscription.next_batch().await.unwrap();
+        if !batch.records.is_empty() {
+            return batch;
+        }
+    }
+}
+
+fn keys(batch: &Batch) -> Vec<(StreamId, Bytes)> {
+    batch.records.iter().map(|of| (of.stream, of.record.key.clone())).collect()
+}
+
+/// A purge takes all earlier deletions with it.
+async fn wait_for_purge(node: &Node, db: &Database) {
+    let stream = db.stream("purged").await.unwrap();
+    db.append(&stream, "x").await.unwrap();
+    db.delete(&stream).await.unwrap();
+    eventually("a purge", async || is_empty(node, stream.id()).await).await;
+}
+
+async fn is_empty(node: &Node, stream: StreamId) -> bool {
+    let state = node.client().await.describe_streams([stream]).await.unwrap()[0];
+    state.first_offset == state.next_offset
+}
