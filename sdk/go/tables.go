@@ -14,7 +14,7 @@ import (
 const heartbeatInterval = time.Second
 
 // ReadTables yields the rows of tables at one version, and then their changes in whole transactions.
-// After a failure between two commits it continues on another node. Any other error ends the sequence:
+// If a node fails right after a commit, it continues on another. Any other error ends the sequence:
 // discard the events since the last commit, and call it again with that commit's position as Resume.
 func (c *Client) ReadTables(
 	ctx context.Context, request *pb.ReadTablesRequest,

@@ -40,6 +40,7 @@ pub(crate) enum Change<'a> {
     Delete(&'a Bytes),
     Add(&'a Bytes, i64),
     DeleteRange { selection: Selection<'a>, rows_max: u64 },
+    Truncate,
 }
 
 /// What the range deletes of one attempt have taken so far.
@@ -149,6 +150,9 @@ impl<'a> Changes<'a> {
             Box::pin(self.delete_range(tx, &table, query, &mut deleted)).await?;
             outcome.deleted_counts.push(deleted.row_count - before);
         }
+        for (table, _) in self.writes.iter().filter(|(_, of)| matches!(of, Change::Truncate)) {
+            tx.truncate(&gateway.table(table).await?)?;
+        }
         if let Some(part) = self.part {
             Box::pin(mark(gateway, tx, part)).await?;
         }
@@ -163,7 +167,7 @@ impl<'a> Changes<'a> {
                 Change::Add(key, amount) => {
                     outcome.sums.push(Box::pin(tx.add(&table, key, amount)).await?)
                 }
-                Change::DeleteRange { .. } => {}
+                Change::DeleteRange { .. } | Change::Truncate => {}
             }
         }
         for event in self.appends {
@@ -215,7 +219,15 @@ impl<'a> Changes<'a> {
 
 impl<'a> Change<'a> {
     fn of(write: &'a Write) -> Result<Self> {
-        let Write { key, value, delete, add, ttl_ms, prefix, begin, end, limit, table: _ } = write;
+        let Write { key, value, delete, add, ttl_ms, prefix, begin, end, limit, truncate, table } =
+            write;
+        if *truncate == Some(true) {
+            let is_alone =
+                *write == Write { table: table.clone(), truncate: *truncate, ..Write::default() };
+            return is_alone
+                .then_some(Self::Truncate)
+                .ok_or_else(|| malformed("truncate needs only a table"));
+        }
         let is_range = prefix.is_some() || begin.is_some() || end.is_some();
         if ttl_ms.is_some_and(|ms| ms == 0 || value.is_none()) {
             return Err(malformed("ttl_ms must be at least 1, and cannot go with add or delete"));

@@ -3,7 +3,8 @@
 //! A token has a version and the id of its log. Two more numbers reveal a later deletion: an id
 //! that none of its streams exceeds, deleted ones included, and the count of those that exist.
 //! While the pull is partial, it also has a hash of where its streams started: the pull is then opened as at
-//! first, and skips what it has delivered.
+//! first, and skips what it has delivered. A version from before a salvage is followed by `~` and the
+//! salvage's version, if the pull has begun after it.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,8 @@ struct Pull {
     /// Of all streams when a pull by prefix was opened, and of its deleted ones.
     highest_id: u64,
     starts_hash: u64,
+    /// See [`salvaged_through`].
+    salvaged: Version,
     last: Version,
     /// The version that is being sent, with its commit time and the rest of its records.
     version: Version,
@@ -68,6 +71,7 @@ struct Token {
     highest_id: u64,
     stream_count: u64,
     starts_hash: Option<u64>,
+    salvaged: Version,
 }
 
 impl Gateway {
@@ -117,8 +121,9 @@ impl Gateway {
             )
             .refuse_new_cursors(consumer.and_then(|name| caller.admit_cursors(name).err()));
         let options = match request.lease_ms {
-            0 => options,
-            ms => options.lease_of_new_cursors(ms, Expiry::Drop),
+            None => options,
+            Some(0) => options.end_leases(),
+            Some(ms) => options.lease_of_new_cursors(ms, Expiry::Drop),
         };
         let options = request.prefix.iter().fold(options, SubscribeOptions::prefix);
         let options = if request.continue_after_deletions {
@@ -158,6 +163,14 @@ impl Gateway {
                 "the pull was partial, and its snapshots or cursors have changed: start it again";
             return Err(Error::new(Code::Trimmed, detail));
         }
+        let salvaged = salvaged_through(&self.db, &subscription).await?;
+        if token.is_some_and(|of| {
+            (Version(1)..=salvaged).contains(&of.version) && of.salvaged != salvaged
+        }) {
+            let detail = "the cluster was salvaged, and may have lost rows from before resume_token: discard \
+                          the tables' rows, and start over";
+            return Err(Error::new(Code::AbandonedVersion, detail));
+        }
         let version = token.map_or(subscription.position(), |token| token.version);
         let latest = self.db.latest_at_least(version.max(subscription.whole_after())).await?;
         let added = subscription.streams().iter().map(describe).collect();
@@ -179,6 +192,7 @@ impl Gateway {
             log_id,
             highest_id,
             starts_hash,
+            salvaged,
             last: if request.follow { Version::MAX } else { latest },
             version,
             commit_time_us: 0,
@@ -189,6 +203,8 @@ impl Gateway {
         first.trimmed_streams = trimmed.iter().map(|id| pull.names[id].clone()).collect();
         first.log_id = Some(log_id);
         first.with_rows = request.with_rows;
+        first.lease_ms = request.lease_ms;
+        first.warning = pull.subscription.warning().map(str::to_owned);
         first.incomplete_topics = pull.report_once(topics);
         let rest = stream::try_unfold(Box::new(pull), |mut pull| async move {
             let Some(mut response) = pull.next().await? else { return Ok(None) };
@@ -366,11 +382,14 @@ impl Pull {
             (self.names.keys().next_back().map_or(0, |id| id.0), self.names.len());
         let whole =
             format!("{version}.{}.{}.{count}", self.log_id, highest_id.max(self.highest_id));
-        let resume_token = match (more, partial) {
+        let mut resume_token = match (more, partial) {
             (true, _) => String::new(),
             (false, true) => format!("{whole}.{}", self.starts_hash),
             (false, false) => whole,
         };
+        if !more && (Version(1)..=self.salvaged).contains(&self.version) {
+            resume_token += &format!("~{}", self.salvaged.0);
+        }
         Ok(PullResponse {
             version,
             commit_time_us: self.commit_time_us,
@@ -396,6 +415,15 @@ async fn read_log_id(db: &Database) -> Result<u64> {
     Ok(db.retrying(|| db.session().log_id()).await?.unwrap_or(0))
 }
 
+/// The last version of which a salvage may have lost rows of the subscription's tables, or zero.
+async fn salvaged_through(db: &Database, subscription: &Subscription) -> Result<Version> {
+    if !subscription.streams().iter().any(|of| of.is_table()) {
+        return Ok(Version::ZERO);
+    }
+    let catalog = db.retrying(|| db.session().look_up(vec![Selector::acceptances()])).await?;
+    Ok(catalog.salvaged_through().unwrap_or_default())
+}
+
 fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>) -> Result<()> {
     if let Some(prefix) = &request.prefix {
         caller.require(Permission::ReadPrefix(prefix))?;
@@ -408,16 +436,21 @@ fn authorize(caller: &dyn Caller, request: &PullRequest, consumer: Option<&str>)
 }
 
 fn parse_token(token: &str) -> Result<Option<Token>> {
-    let numbers: Option<Vec<u64>> = token.splitn(5, '.').map(|part| part.parse().ok()).collect();
+    let (rest, salvaged) = token.split_once('~').unwrap_or((token, "0"));
+    let parts = [salvaged].into_iter().chain(rest.splitn(5, '.'));
+    let numbers: Option<Vec<u64>> = parts.map(|part| part.parse().ok()).collect();
     match numbers.as_deref() {
         _ if token.is_empty() => Ok(None),
-        Some(&[version, log_id, highest_id, stream_count, ref hash @ ..]) => Ok(Some(Token {
-            version: Version(version),
-            log_id,
-            highest_id,
-            stream_count,
-            starts_hash: hash.first().copied(),
-        })),
+        Some(&[salvaged, version, log_id, highest_id, stream_count, ref hash @ ..]) => {
+            Ok(Some(Token {
+                version: Version(version),
+                log_id,
+                highest_id,
+                stream_count,
+                starts_hash: hash.first().copied(),
+                salvaged: Version(salvaged),
+            }))
+        }
         _ => Err(malformed("resume_token is not from a pull")),
     }
 }

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use common::catalog::Kind;
 use common::internal::Selector;
+use common::retention::Expiry;
 use millrace_client::{Code, Error, Result, Retention, Stream, Version};
 
 use crate::v1::{self, Empty};
@@ -85,9 +86,10 @@ impl Gateway {
         let stream = self.db.find(&request.name).await?;
         let offsets = self.db.offsets(&stream).await?;
         let cursors = self.db.retrying(|| self.db.session().retention(stream.id())).await?.cursors;
-        let cursors = cursors
-            .into_iter()
-            .map(|(consumer, of)| v1::Cursor { consumer, version: of.through.0 });
+        let cursors = cursors.into_iter().map(|(consumer, of)| {
+            let lease_ms = Some(of.lease_ms).filter(|ms| *ms > 0 && of.expiry == Expiry::Drop);
+            v1::Cursor { consumer, version: of.through.0, lease_ms }
+        });
         let retention = self.db.retention(&stream).await?;
         let (age_ms, size_bytes) = retention.limits();
         let catalog =

@@ -1212,7 +1212,9 @@ type Write struct {
 	Begin  []byte  `protobuf:"bytes,8,opt,name=begin,proto3,oneof" json:"begin,omitempty"`
 	End    []byte  `protobuf:"bytes,9,opt,name=end,proto3,oneof" json:"end,omitempty"`
 	// Deletes only so many of the range's first rows.
-	Limit         *uint32 `protobuf:"varint,10,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	Limit *uint32 `protobuf:"varint,10,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// Without any other field: deletes all of the table's rows with one record, before the request's other writes.
+	Truncate      *bool `protobuf:"varint,11,opt,name=truncate,proto3,oneof" json:"truncate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1315,6 +1317,13 @@ func (x *Write) GetLimit() uint32 {
 		return *x.Limit
 	}
 	return 0
+}
+
+func (x *Write) GetTruncate() bool {
+	if x != nil && x.Truncate != nil {
+		return *x.Truncate
+	}
+	return false
 }
 
 // A record for a stream that is not a table: a put with a key, and otherwise an append.
@@ -1541,7 +1550,8 @@ type PullRequest struct {
 	// Begins with the rows that each table has at the start, in `partial` responses.
 	WithRows bool `protobuf:"varint,14,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
 	// The consumer's new cursors are dropped if AdvanceCursor is not called for so long. Default: never.
-	LeaseMs       uint64 `protobuf:"varint,15,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// 0 also removes that limit from its existing cursors.
+	LeaseMs       *uint64 `protobuf:"varint,15,opt,name=lease_ms,json=leaseMs,proto3,oneof" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1675,8 +1685,8 @@ func (x *PullRequest) GetWithRows() bool {
 }
 
 func (x *PullRequest) GetLeaseMs() uint64 {
-	if x != nil {
-		return x.LeaseMs
+	if x != nil && x.LeaseMs != nil {
+		return *x.LeaseMs
 	}
 	return 0
 }
@@ -1718,7 +1728,11 @@ type PullResponse struct {
 	// In the first response. Versions compare between pulls with the same id. 0 without any stream.
 	LogId *uint64 `protobuf:"varint,14,opt,name=log_id,json=logId,proto3,oneof" json:"log_id,omitempty"`
 	// In the first response, as in the request. Older nodes ignore that field.
-	WithRows      bool `protobuf:"varint,15,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
+	WithRows bool `protobuf:"varint,15,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
+	// In the first response: the request's. Nodes up to 0.4.0 ignore that field, and leave this one out.
+	LeaseMs *uint64 `protobuf:"varint,16,opt,name=lease_ms,json=leaseMs,proto3,oneof" json:"lease_ms,omitempty"`
+	// In the first response: why a consumer by prefix retains less than it should, if it does.
+	Warning       *string `protobuf:"bytes,17,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1856,6 +1870,20 @@ func (x *PullResponse) GetWithRows() bool {
 		return x.WithRows
 	}
 	return false
+}
+
+func (x *PullResponse) GetLeaseMs() uint64 {
+	if x != nil && x.LeaseMs != nil {
+		return *x.LeaseMs
+	}
+	return 0
+}
+
+func (x *PullResponse) GetWarning() string {
+	if x != nil && x.Warning != nil {
+		return *x.Warning
+	}
+	return ""
 }
 
 // Set at most one of `resume`, `after` and `at`. Without them, it resumes at the consumer's cursors, or else
@@ -3187,9 +3215,11 @@ func (x *Retention) GetUntilConsumed() bool {
 }
 
 type Cursor struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Consumer      string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
-	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Consumer string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	Version  uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// If set, it is dropped once it has not been advanced for so long.
+	LeaseMs       *uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3,oneof" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3234,6 +3264,13 @@ func (x *Cursor) GetConsumer() string {
 func (x *Cursor) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *Cursor) GetLeaseMs() uint64 {
+	if x != nil && x.LeaseMs != nil {
+		return *x.LeaseMs
 	}
 	return 0
 }
@@ -3502,7 +3539,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\a_equalsB\v\n" +
 	"\t_positionB\t\n" +
 	"\a_existsB\x0e\n" +
-	"\f_next_offset\"\xd0\x02\n" +
+	"\f_next_offset\"\xfe\x02\n" +
 	"\x05Write\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x15\n" +
 	"\x03key\x18\x02 \x01(\fH\x00R\x03key\x88\x01\x01\x12\x19\n" +
@@ -3514,7 +3551,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05begin\x18\b \x01(\fH\x05R\x05begin\x88\x01\x01\x12\x15\n" +
 	"\x03end\x18\t \x01(\fH\x06R\x03end\x88\x01\x01\x12\x19\n" +
 	"\x05limit\x18\n" +
-	" \x01(\rH\aR\x05limit\x88\x01\x01B\x06\n" +
+	" \x01(\rH\aR\x05limit\x88\x01\x01\x12\x1f\n" +
+	"\btruncate\x18\v \x01(\bH\bR\btruncate\x88\x01\x01B\x06\n" +
 	"\x04_keyB\b\n" +
 	"\x06_valueB\x06\n" +
 	"\x04_addB\t\n" +
@@ -3522,7 +3560,8 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\a_prefixB\b\n" +
 	"\x06_beginB\x06\n" +
 	"\x04_endB\b\n" +
-	"\x06_limit\"\xd6\x01\n" +
+	"\x06_limitB\v\n" +
+	"\t_truncate\"\xd6\x01\n" +
 	"\x05Event\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x15\n" +
@@ -3537,7 +3576,7 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\">\n" +
 	"\fStreamOffset\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xae\x04\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xc0\x04\n" +
 	"\vPullRequest\x12\x18\n" +
 	"\astreams\x18\x01 \x03(\tR\astreams\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1a\n" +
@@ -3554,13 +3593,14 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\n" +
 	"key_prefix\x18\f \x01(\fH\x04R\tkeyPrefix\x88\x01\x01\x12\x1a\n" +
 	"\bannotate\x18\r \x01(\bR\bannotate\x12\x1b\n" +
-	"\twith_rows\x18\x0e \x01(\bR\bwithRows\x12\x19\n" +
-	"\blease_ms\x18\x0f \x01(\x04R\aleaseMsB\t\n" +
+	"\twith_rows\x18\x0e \x01(\bR\bwithRows\x12\x1e\n" +
+	"\blease_ms\x18\x0f \x01(\x04H\x05R\aleaseMs\x88\x01\x01B\t\n" +
 	"\a_prefixB\b\n" +
 	"\x06_afterB\x0f\n" +
 	"\r_watermark_msB\x06\n" +
 	"\x04_keyB\r\n" +
-	"\v_key_prefix\"\xb3\x04\n" +
+	"\v_key_prefixB\v\n" +
+	"\t_lease_ms\"\x8b\x05\n" +
 	"\fPullResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12$\n" +
 	"\x0ecommit_time_us\x18\x02 \x01(\x03R\fcommitTimeUs\x12-\n" +
@@ -3579,9 +3619,14 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"unfinished\x123\n" +
 	"\aschemas\x18\r \x03(\v2\x19.millrace.v1.StreamSchemaR\aschemas\x12\x1a\n" +
 	"\x06log_id\x18\x0e \x01(\x04H\x01R\x05logId\x88\x01\x01\x12\x1b\n" +
-	"\twith_rows\x18\x0f \x01(\bR\bwithRowsB\a\n" +
+	"\twith_rows\x18\x0f \x01(\bR\bwithRows\x12\x1e\n" +
+	"\blease_ms\x18\x10 \x01(\x04H\x02R\aleaseMs\x88\x01\x01\x12\x1d\n" +
+	"\awarning\x18\x11 \x01(\tH\x03R\awarning\x88\x01\x01B\a\n" +
 	"\x05_doneB\t\n" +
-	"\a_log_id\"\xd0\x02\n" +
+	"\a_log_idB\v\n" +
+	"\t_lease_msB\n" +
+	"\n" +
+	"\b_warning\"\xd0\x02\n" +
 	"\x11ReadTablesRequest\x12\x16\n" +
 	"\x06tables\x18\x01 \x03(\tR\x06tables\x12\x1a\n" +
 	"\bconsumer\x18\x02 \x01(\tR\bconsumer\x12\x1b\n" +
@@ -3707,10 +3752,12 @@ const file_millrace_v1_millrace_proto_rawDesc = "" +
 	"\aforever\x18\x03 \x01(\bR\aforever\x12%\n" +
 	"\x0euntil_consumed\x18\x04 \x01(\bR\runtilConsumedB\t\n" +
 	"\a_age_msB\r\n" +
-	"\v_size_bytes\">\n" +
+	"\v_size_bytes\"k\n" +
 	"\x06Cursor\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"B\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1e\n" +
+	"\blease_ms\x18\x03 \x01(\x04H\x00R\aleaseMs\x88\x01\x01B\v\n" +
+	"\t_lease_ms\"B\n" +
 	"\x12ListStreamsRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\"X\n" +
@@ -3908,6 +3955,7 @@ func file_millrace_v1_millrace_proto_init() {
 	file_millrace_v1_millrace_proto_msgTypes[34].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[37].OneofWrappers = []any{}
 	file_millrace_v1_millrace_proto_msgTypes[38].OneofWrappers = []any{}
+	file_millrace_v1_millrace_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

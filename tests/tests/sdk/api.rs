@@ -41,6 +41,26 @@ fn an_id_has_one_outcome_across_a_restart() {
 }
 
 #[test]
+fn a_truncate_precedes_the_other_writes_of_its_request() {
+    with_table(async |node, db, table| {
+        put(&db, &table, "old", "1").await;
+        let truncate = json!({"table": "t", "truncate": true});
+        let writes = json!([{"table": "t", "key": "new", "value": "2"}, truncate]);
+        assert_eq!(call(node, "transact", json!({"writes": writes}))["committed"], true);
+        for (write, expected) in [
+            (json!({"table": "t", "truncate": true, "key": "new"}), "malformed"),
+            (json!({"table": "s", "truncate": true}), "wrong_kind"),
+        ] {
+            assert_eq!(
+                call(node, "transact", json!({"writes": [write]}))["error"]["code"],
+                expected
+            );
+        }
+        assert_eq!(rows(&db, &table).await, "new=2");
+    });
+}
+
+#[test]
 fn a_commit_fails_only_if_its_reads_have_changed() {
     with_table(async |node, db, table| {
         put(&db, &table, "a/1", "").await;
@@ -318,7 +338,7 @@ pub(super) fn call(node: &Node, route: &str, request: Value) -> Value {
     post(node, route, "", &request.to_string()).1.remove(0)
 }
 
-pub(super) fn pull(node: &Node, request: Value) -> Vec<Value> {
+pub(crate) fn pull(node: &Node, request: Value) -> Vec<Value> {
     post(node, "pull", "", &request.to_string()).1
 }
 

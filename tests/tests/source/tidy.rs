@@ -58,7 +58,8 @@ fn files_and_lines_stay_readable() {
             .map(|(n, _)| format!("line {} has over {LINE_COLUMNS_MAX} columns", n + 1))
             .collect();
         let lines = text.lines().count();
-        if lines > FILE_LINES_MAX {
+        // A generator writes one file for each proto package.
+        if lines > FILE_LINES_MAX && !text.starts_with("//! Generated from") {
             found.push(format!("{lines} lines"));
         }
         found

@@ -320,6 +320,9 @@ pub struct Write {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
     pub limit: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "11")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub truncate: ::core::option::Option<bool>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -413,10 +416,11 @@ pub struct PullRequest {
     #[prost(bool, tag = "14")]
     #[serde(alias = "withRows")]
     pub with_rows: bool,
-    #[prost(uint64, tag = "15")]
+    #[prost(uint64, optional, tag = "15")]
     #[serde(alias = "leaseMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(with = "crate::json")]
-    pub lease_ms: u64,
+    pub lease_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -464,6 +468,14 @@ pub struct PullResponse {
     #[prost(bool, tag = "15")]
     #[serde(alias = "withRows")]
     pub with_rows: bool,
+    #[prost(uint64, optional, tag = "16")]
+    #[serde(alias = "leaseMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub lease_ms: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "17")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -784,6 +796,11 @@ pub struct Cursor {
     #[prost(uint64, tag = "2")]
     #[serde(with = "crate::json")]
     pub version: u64,
+    #[prost(uint64, optional, tag = "3")]
+    #[serde(alias = "leaseMs")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::json")]
+    pub lease_ms: ::core::option::Option<u64>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]

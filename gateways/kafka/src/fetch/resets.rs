@@ -49,8 +49,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a group's offset in a table is from before a restore or salvage, so that its consumer may be further.
-    /// Without a gap, the operator has said that none is.
+    /// Whether a group's offset in a table is from before a restore or salvage, so that its consumer may be
+    /// further. Without a gap, the operator has said that none is.
     pub(crate) fn is_restored(&self, stream: StreamId, stored: &Stored<OffsetRow>) -> bool {
         let fork = self.catalog.unaccepted_forks().next().filter(|_| self.is_table(stream));
         let end = fork

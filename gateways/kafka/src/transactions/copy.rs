@@ -130,8 +130,8 @@ impl Gateway {
         Ok(false)
     }
 
-    /// Returns the next row. It drops the batches of a topic that was deleted or truncated for a new key after
-    /// the decision, and the offsets of any deleted topic, as that change would after the commit.
+    /// Returns the next row. It drops the batches of a topic that was deleted or truncated for a new key
+    /// after the decision, and the offsets of any deleted topic, as that change would after the commit.
     fn write_part(
         &self,
         state: &State,

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tests::{Node, Place, TINY_FILES, files, frames, run, segment_path};
 
 use super::{assert_fails, assert_verifies, corrupt, pulled, recover, stream};
+use crate::sdk::api;
 use crate::sdk::reader::next_commit;
 use crate::sdk::resets::{Replica, options};
 
@@ -155,7 +156,10 @@ fn a_table_with_a_hole_is_not_served() {
 fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("node");
-    let mut node = Node::start(&directory, TINY_FILES);
+    let mut node = Node::start(&directory, &[TINY_FILES, &["--api", "127.0.0.1:0"]].concat());
+    let pull = |node: &Node, token: &Value| {
+        api::pull(node, json!({"streams": ["t"], "resume_token": token}))
+    };
     node.cli(&["table", "create", "t"]);
     node.cli(&["table", "put", "t", "kept", "v"]);
     run(async {
@@ -182,12 +186,16 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
                 copy.catch_up(&db, name, &[&table], options()).await.unwrap();
             }
         }
+        let token = pull(&node, &json!(""))[1]["resume_token"].take();
         node.kill();
         fs::remove_file(segment_path(&directory, frames(&directory).last().unwrap().segment))
             .unwrap();
         let _ = recover(&[&directory], &["--accept-loss"]).with_code(0);
         node.start_again();
 
+        assert_eq!(pull(&node, &token)[0]["error"]["code"], "abandoned_version");
+        let token = pull(&node, &json!(""))[1]["resume_token"].take();
+        assert_eq!(pull(&node, &token).last().unwrap()["done"], true);
         assert_eq!(next_commit(&mut running).await.0, "reset t; t kept=v");
         assert_eq!(without_cursor.next_event().await.unwrap_err().code(), Code::AbandonedVersion);
         let mut resumed = read(TableReaderOptions::new().resume(position)).await;
@@ -197,7 +205,12 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
             let options = options().start(start);
             let error = copy.catch_up(&db, name, &[&table], options.clone()).await.unwrap_err();
             assert_eq!(error.code(), Code::AbandonedVersion, "{name}: {error}");
-            copy.catch_up(&db, name, &[&table], options.deliver_resets()).await.unwrap();
+            let options = options.deliver_resets();
+            if *name == "by-version" {
+                // As a process that ends before it has stored the reset.
+                drop(db.subscribe_with(name, &[&table], options.clone()).await.unwrap());
+            }
+            copy.catch_up(&db, name, &[&table], options).await.unwrap();
             assert_eq!(copy.keys(), "t/kept", "{name}");
         }
     });
