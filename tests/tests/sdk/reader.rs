@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::internal::change;
+use std::process::{Command, Stdio};
+
 use millrace_client::{
     Batch, PullOptions, Record, Schema, Start, SubscribeOptions, TableEvent, TablePosition,
     TableReader, TableReaderOptions as Options, Version,
@@ -11,6 +13,7 @@ use millrace_client::{
 use serde_json::json;
 
 use super::*;
+use crate::durability::deployment::Process;
 
 #[test]
 fn a_cursor_retains_the_rows_at_its_version_and_no_older_snapshot() {
@@ -260,6 +263,38 @@ fn a_position_of_other_tables_or_another_shard_starts_over() {
 }
 
 #[test]
+fn a_position_of_another_cluster_starts_over() {
+    let mut position = TablePosition::default();
+    for key in ["a", "b"] {
+        with_node(async |_, db| {
+            put(&db, &db.table("t").await.unwrap(), key, "v").await;
+            let mut reader = db.read_tables(&["t"], Options::new().resume(position)).await.unwrap();
+            let events;
+            (events, position) = next_commit(&mut reader).await;
+            assert_eq!(events, format!("reset t; t {key}=v"));
+        });
+    }
+}
+
+#[test]
+fn the_command_checkpoints_the_last_commit_before_a_pause() {
+    with_node(async |node, db| {
+        let table = db.table("t").await.unwrap();
+        let mut read = Command::new(tests::binary());
+        read.args(["table", "read", "t", "--follow", "--consumer=c", "--resume=", "--dir"]);
+        let _reader = Process(read.arg(node.directory()).stdout(Stdio::null()).spawn().unwrap());
+        let client = node.client().await;
+        let cursors =
+            async || client.handle().retention(table.stream().id()).await.unwrap().cursors;
+        tests::eventually("the cursor", async || cursors().await.contains_key("c")).await;
+        for key in ["a", "b", "c"] {
+            put(&db, &table, key, "v").await;
+        }
+        db.wait_applied("c", &[table.stream()], db.latest_version().await.unwrap()).await.unwrap();
+    });
+}
+
+#[test]
 fn a_table_that_is_replaced_before_its_old_rows_are_read_is_reset() {
     with_node(async |node, db| {
         let (table, other) = (db.table("t").await.unwrap(), db.table("u").await.unwrap());
@@ -357,11 +392,29 @@ fn the_api_and_the_command_format_the_same_events_and_share_positions() {
 fn a_temporary_cursor_expires_and_prevents_no_deletion() {
     with_node(async |node, db| {
         let (table, client) = (db.table("t").await.unwrap(), node.client().await);
-        for (consumer, lease_ms) in [("scan-long", 3_600_000), ("scan-short", 1), ("scan-own", 0)] {
+        put(&db, &table, "k", "v").await;
+        node.cli(&["stream", "compact", "t"]);
+        let hour = 3_600_000;
+        for (consumer, lease_ms) in
+            [("scan-long", hour), ("scan-short", 1), ("scan-own", hour), ("scan-own", 0)]
+        {
             api::pull(node, json!({"streams": ["t"], "consumer": consumer, "lease_ms": lease_ms}));
         }
         let retention = async || client.handle().retention(table.stream().id()).await.unwrap();
         tests::eventually("the expiry", async || retention().await.cursors.len() == 2).await;
+        let count = async || {
+            client
+                .list_retention()
+                .await
+                .unwrap()
+                .into_iter()
+                .map(|(_, of)| of.cursors.len())
+                .sum::<usize>()
+        };
+        tests::eventually("the end of its snapshot cursor", async || count().await == 4).await;
+        let described = api::call(node, "describe-stream", json!({"name": "t"}));
+        let leases = [0, 1].map(|index| described["cursors"][index]["lease_ms"].is_null());
+        assert_eq!(leases, [false, true]);
         let delete = ["stream", "delete", "t"];
         assert!(node.try_cli(&delete).stderr.contains("scan-own"));
         db.unsubscribe("scan-own", &[table.stream()]).await.unwrap();

@@ -1,16 +1,17 @@
 //! `millrace table read`: prints the events of the SDK's table reader.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use cli_support::escape;
 use millrace_client::{
-    Bytes, Database, Limits, RowChange, Schema, TableEvent, TablePosition, TableReaderOptions,
-    Version,
+    Bytes, Database, Limits, RowChange, Schema, TableEvent, TablePosition, TableReader,
+    TableReaderOptions, Version,
 };
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
 
 use crate::cli::connect::ConnectArgs;
 use crate::cli::output::Output;
@@ -56,16 +57,28 @@ pub(super) async fn run(args: &ReadArgs, output: Output) -> Result<()> {
     let db = Database::on_client(args.connect.open().await?, Limits::default()).await?;
     let tables = Vec::from_iter(args.tables.iter().map(String::as_str));
     let mut reader = db.read_tables(&tables, args.options()).await?;
-    let mut checkpoint_at = Instant::now();
-    while let Some(event) = reader.next_event().await? {
-        print(&event, output)?;
-        if let TableEvent::Commit(position) = event
-            && args.consumer.is_some()
-            && (reader.is_complete() || Instant::now() >= checkpoint_at)
-        {
-            reader.checkpoint(position).await?;
-            checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
+    let (mut printed, mut checkpoint_at) = (None, Instant::now());
+    loop {
+        tokio::select! {
+            biased;
+            () = sleep_until(checkpoint_at), if printed.is_some() => {
+                checkpoint(&reader, printed.take()).await?;
+                checkpoint_at = Instant::now() + CHECKPOINT_INTERVAL;
+            }
+            event = reader.next_event() => {
+                let Some(event) = event? else { return checkpoint(&reader, printed).await };
+                print(&event, output)?;
+                if let TableEvent::Commit(position) = event && args.consumer.is_some() {
+                    printed = Some(position);
+                }
+            }
         }
+    }
+}
+
+async fn checkpoint(reader: &TableReader, position: Option<TablePosition>) -> Result<()> {
+    if let Some(position) = position {
+        reader.checkpoint(position).await?;
     }
     Ok(())
 }
