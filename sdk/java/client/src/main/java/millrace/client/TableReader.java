@@ -22,15 +22,16 @@ public final class TableReader implements AutoCloseable {
     }
 
     /**
-     * Waits for the next event, or returns null at the end of a reader that does not follow. After a failure
-     * between two commits it continues on another node. After an exception, discard the events since the last
+     * Waits for the next event, or returns null at the end of a reader that does not follow. If a node fails
+     * right after a commit, it continues on another. After an exception, discard the events since the last
      * commit; another call continues at that commit.
      */
     public ReadTablesResponse next() {
         var retries = nodes.retries();
         while (!hasEnded) {
             if (call == null) {
-                call = new StreamingCall<>(nodes.current(), MillraceGrpc.getReadTablesMethod(), request.build());
+                var method = MillraceGrpc.getReadTablesMethod();
+                call = new StreamingCall<>(nodes.current(), method, request.build());
             }
             try {
                 var event = receive(HEARTBEAT_MS + Math.max(0, retries.attemptMs()));

@@ -26,6 +26,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import millrace.v1.AppendRequest;
+import millrace.v1.MillraceGrpc;
 import millrace.v1.PullRequest;
 import millrace.v1.Query;
 import millrace.v1.ReadStreamRequest;
@@ -192,7 +193,8 @@ class ClientTest {
         closed.close();
         String address = "127.0.0.1:" + closed.getLocalPort();
         var channel = Grpc.newChannelBuilder(address, InsecureChannelCredentials.create()).build();
-        var call = new PullCall(channel, PullRequest.getDefaultInstance());
+        var request = PullRequest.getDefaultInstance();
+        var call = new StreamingCall<>(channel, MillraceGrpc.getPullMethod(), request);
         String message = assertThrows(MillraceException.class, () -> call.next(60_000)).getMessage();
         channel.shutdownNow();
         assertTrue(message.contains(address), message);

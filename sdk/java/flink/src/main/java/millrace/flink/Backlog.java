@@ -19,8 +19,8 @@ record Backlog(String table, String sink, String committedId, List<Chunk> chunks
                 "sink.name (%s) has the progress \"%s\" in %s, but this job expects \"%s\": another job "
                 + "has used the name, the job's state is not its latest, or the row was changed. Restore "
                 + "the latest checkpoint, or choose a new name and accept repeated rows. In SQL, the hint "
-                + "/*+ OPTIONS('sink.name' = 'NAME') */ does that. A new job does not delete the rows of an "
-                + "earlier one, so truncate a target table first",
+                + "/*+ OPTIONS('sink.name' = 'NAME') */ does that. To let a new job truncate its table "
+                + "and take the name, set sink.replace-rows",
                 sink, storedId, table, committedId);
         return count;
     }

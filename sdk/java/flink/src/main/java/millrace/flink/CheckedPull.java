@@ -97,9 +97,14 @@ final class CheckedPull implements AutoCloseable {
     }
 
     private PullResponse begin() {
-        if (!request.getConsumer().isEmpty() && !options.get(ACCEPT_TRIMMED)) {
+        if (!request.getConsumer().isEmpty()) {
+            var names = new HashSet<>(request.getStreamsList());
+            if (request.hasPrefix()) {
+                client.listStreams(request.getPrefix()).forEach(stream -> names.add(stream.getName()));
+            }
+            cursors.dropLeftOver(names).forEach(names::remove);
             // The pull creates the missing cursors, so a restarted job would pass a later check.
-            checkNotTrimmed(cursors.trimmedWithoutCursor(request));
+            checkNotTrimmed(cursors.trimmed(names));
         }
         // A job that starts at its cursors has no state that names the deleted streams.
         long skipped = options.get(REMOVED).isEmpty() ? 0 : Long.MAX_VALUE;
@@ -109,7 +114,18 @@ final class CheckedPull implements AutoCloseable {
         var first = pull.next();
         checkNewJob(first.getAddedList());
         checkRows(first);
+        boolean isNew = cursors != null && request.getConsumer().isEmpty();
+        if (isNew) {
+            var used = cursors.dropLeftOver(first.getAddedList().stream().map(Stream::getName).toList());
+            // The records before such a cursor may be trimmed, and this job would silently lack them.
+            checkState(used.isEmpty(), "scan.consumer (%s) already has a cursor in %s: restore its job, set "
+                    + "scan.start to cursor, or drop the cursor", options.get(MillraceOptions.CONSUMER),
+                    used.isEmpty() ? "" : used.get(0));
+        }
         checkNotTrimmed(first.getTrimmedStreamsList());
+        if (isNew) {
+            cursors.create(first);
+        }
         return first;
     }
 
@@ -130,9 +146,6 @@ final class CheckedPull implements AutoCloseable {
     }
 
     private void checkNewJob(List<Stream> found) {
-        if (cursors != null && request.getConsumer().isEmpty()) {
-            cursors.checkUnused(found);
-        }
         if (options.get(NEEDS_HISTORY)) {
             String advice = "so the format would retract rows that this job has not read. Declare a PRIMARY "
                     + "KEY, and set table.exec.source.cdc-events-duplicate and scan.accept-partial-rows";

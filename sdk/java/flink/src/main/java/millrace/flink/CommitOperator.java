@@ -13,6 +13,7 @@ import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.metrics.Counter;
+import org.apache.flink.runtime.execution.SuppressRestartsException;
 import org.apache.flink.runtime.state.StateInitializationContext;
 import org.apache.flink.runtime.state.StateSnapshotContext;
 import org.apache.flink.streaming.api.datastream.DataStream;
@@ -80,6 +81,10 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O>
     @Override
     public void snapshotState(StateSnapshotContext context) throws Exception {
         long checkpoint = context.getCheckpointId();
+        boolean replaces = committer.owesTruncate();
+        if (replaces) {
+            committer.addTruncate(checkpoint);
+        }
         takePrepared().forEach(prepared -> committer.add(checkpoint, prepared));
         state.update(committer.snapshot());
         lastCheckpoint = isFinished ? Math.min(lastCheckpoint, checkpoint) : lastCheckpoint;
@@ -87,6 +92,10 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O>
         // A sink on its own needs only the verdict.
         call(checkpoint, options.contains(SINK_GROUP)
                 ? backlog : new Backlog("", backlog.sink(), "", List.of()));
+        if (replaces && call(checkpoint, null).isOwnInputRestored()) {
+            throw new SuppressRestartsException(new IllegalStateException("sink.replace-rows would leave "
+                    + "only later changes, because the job is restored: start a new job"));
+        }
     }
 
     @Override

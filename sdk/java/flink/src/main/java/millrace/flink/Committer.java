@@ -2,7 +2,9 @@ package millrace.flink;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static millrace.flink.MillraceOptions.PROGRESS_TABLE;
+import static millrace.flink.MillraceOptions.REPLACE_ROWS;
 import static millrace.flink.MillraceOptions.SINK_NAME;
+import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.IOException;
@@ -10,7 +12,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.NavigableMap;
 import java.util.TreeMap;
+import java.util.UUID;
 import millrace.client.Client;
+import millrace.v1.TransactRequest;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.memory.DataInputDeserializer;
 
@@ -29,6 +33,8 @@ final class Committer {
     // Staged chunks may exist between these versions.
     private long releasedThrough;
     private long stagedThrough;
+    // Of a new job that replaces its target's rows, until its first checkpoint.
+    private boolean owesTruncate;
 
     private record Pending(long checkpoint, Chunk chunk) {}
 
@@ -40,9 +46,13 @@ final class Committer {
     /** Takes a {@link #snapshot}. Its chunks wait for a whole checkpoint. A new job has an empty one. */
     void recover(Iterable<byte[]> snapshot) throws IOException {
         var items = snapshot.iterator();
+        owesTruncate = !items.hasNext() && options.get(REPLACE_ROWS);
         byte format = items.hasNext() ? items.next()[0] : FORMAT;
         checkState(format == 1 || format == FORMAT, "the sink's state has the unknown format %s", format);
         committedId = items.hasNext() ? new String(items.next(), UTF_8) : "";
+        if (owesTruncate) {
+            committedId = client.run(backlog(0)::readStoredId);
+        }
         var chunks = new ArrayList<Chunk>();
         while (items.hasNext()) {
             // Format 1 has an id and a request.
@@ -52,6 +62,26 @@ final class Committer {
         add(RESTORED, new Prepared(chunks, Lookups.latestVersion(client)));
         floors.clear();
         dropCommitted();
+    }
+
+    boolean owesTruncate() {
+        return owesTruncate;
+    }
+
+    /** Call it before the first output is added. The writers have created a missing target by then. */
+    void addTruncate(long checkpoint) {
+        var names = options.get(STREAMS);
+        checkState(names.size() == 1, "sink.replace-rows needs the target's name in streams");
+        var target = Lookups.describe(client, names.get(0));
+        checkState(target.stream().allMatch(of -> of.getStream().getIsTable()),
+                "sink.replace-rows needs a table, and %s is a stream", names.get(0));
+        target.ifPresent(table -> {
+            var request = TransactRequest.newBuilder();
+            request.addWritesBuilder().setTable(names.get(0)).setTruncate(true);
+            pending.add(new Pending(checkpoint, new Chunk(UUID.randomUUID().toString(),
+                    request.build().toByteArray(), Chunk.INLINE, table.hasSchema() ? names : List.of())));
+        });
+        owesTruncate = false;
     }
 
     void add(long checkpoint, Prepared prepared) {

@@ -1,11 +1,12 @@
 package millrace.flink;
 
-import static org.apache.flink.util.Preconditions.checkState;
-
+import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashSet;
 import java.util.List;
 import java.util.NavigableMap;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.ExecutorService;
@@ -14,28 +15,36 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import millrace.client.Client;
 import millrace.client.MillraceException;
+import millrace.v1.Cursor;
 import millrace.v1.PullRequest;
+import millrace.v1.PullResponse;
 import millrace.v1.Stream;
 import org.apache.flink.runtime.execution.SuppressRestartsException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Moves a consumer's cursors to each whole checkpoint, in the background. The first one creates them,
- * so a job that finds cursors and has no state is not their owner.
+ * Moves a job's cursors to each whole checkpoint, in the background.
+ *
+ * <p>A new job creates its consumer's cursors before it reads, with a lease that its first checkpoint
+ * removes. So cursors without that lease belong to a job with state.
  */
 final class Cursors {
     private static final Logger LOG = LoggerFactory.getLogger(Cursors.class);
     private static final int CHECKPOINTS_MAX = 32;
     private static final int PULL_STREAMS_MAX = 10_000;
     private static final long CLOSE_WAIT_MS = 10_000;
+    // Odd, so that an operator is unlikely to have chosen it.
+    private static final Duration FIRST_LEASE = Duration.ofDays(1).plusMillis(1);
     // Another checkpoint would not succeed either.
     private static final Set<String> FINAL_CODES = Set.of("bad_name", "permission_denied");
 
     private final Client client;
     private final String consumer;
+    // False for a job that starts at its cursors, whose leases are an operator's.
+    private final boolean endsLeases;
     // Null if the user has named the consumer.
-    private final TemporaryCursors temporary;
+    private final DefaultCursors defaults;
     private final NavigableMap<Long, Target> taken = new TreeMap<>();
     private final AtomicReference<Target> completed = new AtomicReference<>();
     private final ExecutorService background = Executors.newSingleThreadExecutor();
@@ -50,40 +59,66 @@ final class Cursors {
      */
     private record Target(Position position, long version, boolean advances) {}
 
-    Cursors(Client client, String consumer) {
-        this(client, consumer, null);
-    }
-
-    private Cursors(Client client, String consumer, TemporaryCursors temporary) {
-        this.client = client;
-        this.consumer = consumer;
-        this.temporary = temporary;
+    Cursors(Client client, String consumer, boolean endsLeases) {
+        this(client, consumer, endsLeases, null);
     }
 
     /** For a job without a consumer. It goes on if it cannot have them, as jobs of earlier releases did. */
-    static Cursors temporary(Client client, Scan scan, List<String> streams) {
-        String name = TemporaryCursors.PREFIX + scan.id();
-        return new Cursors(client, name, new TemporaryCursors(client, name, streams));
+    Cursors(Client client, DefaultCursors defaults) {
+        this(client, defaults.name, false, defaults);
     }
 
-    /** The records before an earlier job's cursor may be trimmed, and a new job would silently lack them. */
-    void checkUnused(List<Stream> streams) {
-        for (var stream : streams) {
-            checkState(!hasCursor(stream.getName()),
-                    "scan.consumer (%s) already has a cursor in %s: restore its job, set scan.start to "
-                    + "cursor, or drop the cursor", consumer, stream.getName());
+    private Cursors(Client client, String consumer, boolean endsLeases, DefaultCursors defaults) {
+        this.client = client;
+        this.endsLeases = endsLeases;
+        this.consumer = consumer;
+        this.defaults = defaults;
+    }
+
+    /** Returns false, and leaves no cursor, if the node has ignored the lease. */
+    static boolean createLeased(Client client, PullRequest.Builder request, Duration lease) {
+        try (var pull = client.pull(request.setLeaseMs(lease.toMillis()).build())) {
+            if (pull.next().hasLeaseMs()) {
+                return true;
+            }
+        }
+        client.deleteCursor(request.getConsumer(), request.getStreamsList());
+        return false;
+    }
+
+    /** Drops the cursors of a job that had no checkpoint. Returns the streams with other cursors. */
+    List<String> dropLeftOver(Collection<String> streams) {
+        var leftOver = new ArrayList<String>();
+        var used = new ArrayList<String>();
+        for (String stream : streams) {
+            findCursor(stream).ifPresent(
+                    cursor -> (cursor.getLeaseMs() == FIRST_LEASE.toMillis() ? leftOver : used).add(stream));
+        }
+        split(leftOver).forEach(some -> client.deleteCursor(consumer, some));
+        return used;
+    }
+
+    /** Creates a new job's cursors at the start of its pull, which has this first response. */
+    void create(PullResponse first) {
+        try {
+            for (var some : split(first.getAddedList().stream().map(Stream::getName).toList())) {
+                var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
+                // A new job accepts that earlier streams of these names are gone.
+                request.setSkipDeletedThrough(Long.MAX_VALUE);
+                createLeased(client, first.getPartial() ? request : request.setAfter(first.getVersion()),
+                        FIRST_LEASE);
+            }
+        } catch (MillraceException error) {
+            refusal = FINAL_CODES.contains(error.code()) ? error : null;
+            check();
+            throw error;
         }
     }
 
-    /** The streams that this request would report as trimmed. It creates no cursor. */
-    List<String> trimmedWithoutCursor(PullRequest request) {
-        var names = new HashSet<>(request.getStreamsList());
-        if (request.hasPrefix()) {
-            client.listStreams(request.getPrefix()).forEach(stream -> names.add(stream.getName()));
-        }
-        names.removeIf(this::hasCursor);
+    /** Those of the streams that a pull would report as trimmed. It creates no cursor. */
+    List<String> trimmed(Collection<String> streams) {
         var trimmed = new ArrayList<String>();
-        for (var some : split(List.copyOf(names))) {
+        for (var some : split(List.copyOf(streams))) {
             try (var pull = client.pull(PullRequest.newBuilder().addAllStreams(some).build())) {
                 trimmed.addAll(pull.next().getTrimmedStreamsList());
             }
@@ -117,7 +152,7 @@ final class Cursors {
 
     /** Without its cursors, a job would lose its input to a later compaction or trim. */
     void check() {
-        if (refusal != null && temporary == null) {
+        if (refusal != null && defaults == null) {
             String message = "scan.consumer (" + consumer + ") cannot have cursors";
             throw new SuppressRestartsException(new IllegalStateException(message, refusal));
         }
@@ -160,16 +195,15 @@ final class Cursors {
         return parts;
     }
 
-    private boolean hasCursor(String stream) {
+    private Optional<Cursor> findCursor(String stream) {
         var all = client.describeStream(stream).getCursorsList();
-        return all.stream().anyMatch(cursor -> cursor.getConsumer().equals(consumer));
+        return all.stream().filter(cursor -> cursor.getConsumer().equals(consumer)).findAny();
     }
 
-    private void pinSnapshots(Position position) {
-        if (withCursor.addAll(Position.withoutRemoved(position.streams()))) {
-            try (var pull = client.pull(position.request())) {
-                pull.next();
-            }
+    /** Only a pull creates cursors, and removes their first lease. */
+    private void open(PullRequest.Builder request) {
+        try (var pull = client.pull((endsLeases ? request.setLeaseMs(0) : request).build())) {
+            pull.next();
         }
     }
 
@@ -187,25 +221,24 @@ final class Cursors {
 
     private void advance(Target target) {
         var position = target.position;
-        if (temporary != null) {
-            // Before the end of the snapshots, it has no first version. A refusal would only be repeated.
+        if (defaults != null) {
+            // A split in its snapshots has no version for them yet. A refusal would only be repeated.
             if (target.version >= 0 && refusal == null) {
-                temporary.moveTo(position.version());
+                defaults.moveTo(position.version());
             }
-            return;
-        }
-        if (!position.request().getConsumer().isEmpty()) {
-            pinSnapshots(position);
             return;
         }
         var streams = Position.withoutRemoved(position.streams());
         var added = streams.stream().filter(withCursor::add).toList();
-        for (var some : split(added)) {
-            // Only a pull creates cursors.
-            var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
-            try (var pull = client.pull(request.setAfter(target.version).build())) {
-                pull.next();
+        if (!position.request().getConsumer().isEmpty()) {
+            // The position is in snapshots, which its own request pins.
+            if (!added.isEmpty()) {
+                open(position.request().toBuilder());
             }
+            return;
+        }
+        for (var some : split(added)) {
+            open(PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some).setAfter(target.version));
         }
         if (target.advances && !streams.isEmpty()) {
             client.advanceCursor(consumer, streams, target.version);

@@ -39,6 +39,7 @@ final class JobCuts {
     /** One source. Its fields belong to the lock of its JobCuts. */
     static final class Member {
         private final Scan scan;
+        private final boolean isRestored;
         private final int readerCount;
         private final Runnable onChange;
         private final Map<Integer, Fetched> fetched = new HashMap<>();
@@ -46,9 +47,10 @@ final class JobCuts {
         // Of a bounded scan; negative until it is known.
         private volatile long end;
 
-        Member(Scan scan, long end, int readerCount, Runnable onChange) {
+        Member(Scan scan, ScanState first, int readerCount, Runnable onChange) {
             this.scan = scan;
-            this.end = end;
+            end = first.end();
+            isRestored = first != ScanState.NEW;
             this.readerCount = readerCount;
             this.onChange = onChange;
         }
@@ -68,6 +70,7 @@ final class JobCuts {
         private final Map<Reader, Cut> cuts = new HashMap<>();
         // The sinks and groups that have taken it, and may still commit it.
         final Set<String> busySinks = ConcurrentHashMap.newKeySet();
+        private final Set<UUID> restoredScans = new HashSet<>();
         private boolean isForgotten;
 
         synchronized Verdict verdict(Set<UUID> scans) {
@@ -81,9 +84,16 @@ final class JobCuts {
             return agree && !isForgotten ? Verdict.WHOLE : Verdict.TORN;
         }
 
+        synchronized boolean hasRestored(Set<UUID> scans) {
+            return scans.stream().anyMatch(restoredScans::contains);
+        }
+
         /** Without a cut, it waits for one. */
         private synchronized void put(Member member, int reader, Cut cut) {
             cuts.putIfAbsent(new Reader(member.scan.id(), reader), cut);
+            if (member.isRestored) {
+                restoredScans.add(member.scan.id());
+            }
         }
     }
 

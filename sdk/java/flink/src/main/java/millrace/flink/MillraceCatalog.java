@@ -16,6 +16,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.table.catalog.CatalogBaseTable;
 import org.apache.flink.table.catalog.CatalogDatabase;
 import org.apache.flink.table.catalog.CatalogDatabaseImpl;
+import org.apache.flink.table.catalog.CatalogFunction;
 import org.apache.flink.table.catalog.CatalogTable;
 import org.apache.flink.table.catalog.GenericInMemoryCatalog;
 import org.apache.flink.table.catalog.ObjectPath;
@@ -24,10 +25,14 @@ import org.apache.flink.table.catalog.UniqueConstraint;
 import org.apache.flink.table.catalog.exceptions.CatalogException;
 import org.apache.flink.table.catalog.exceptions.DatabaseNotEmptyException;
 import org.apache.flink.table.catalog.exceptions.DatabaseNotExistException;
+import org.apache.flink.table.catalog.exceptions.FunctionAlreadyExistException;
+import org.apache.flink.table.catalog.exceptions.FunctionNotExistException;
 import org.apache.flink.table.catalog.exceptions.TableAlreadyExistException;
 import org.apache.flink.table.catalog.exceptions.TableNotExistException;
 import org.apache.flink.table.factories.FactoryUtil;
 import org.apache.flink.table.types.logical.RowType;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The streams with schemas, as tables. A name's first dot ends its database. The base class has the defaults
@@ -36,13 +41,18 @@ import org.apache.flink.table.types.logical.RowType;
 final class MillraceCatalog extends GenericInMemoryCatalog {
     /** The database of the names without a dot. */
     static final String UNQUALIFIED = "default";
+    private static final Logger LOG = LoggerFactory.getLogger(MillraceCatalog.class);
     private static final Duration OPEN_TIMEOUT = Duration.ofSeconds(15);
 
     private final Configuration options;
+    // Without a table, functions last for the session.
+    private final String functionTable;
     private Client client;
+    private StoredFunctions functions;
 
-    MillraceCatalog(String name, String database, Configuration options) {
+    MillraceCatalog(String name, String database, String functionTable, Configuration options) {
         super(name, database);
+        this.functionTable = functionTable;
         this.options = options;
     }
 
@@ -59,6 +69,7 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
             Lookups.latestVersion(first);
         }
         client = MillraceOptions.connect(options);
+        functions = functionTable == null ? null : new StoredFunctions(client, functionTable);
     }
 
     @Override
@@ -177,6 +188,54 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
         super.dropDatabase(name, ignoreIfNotExists, cascade);
     }
 
+    @Override
+    public List<String> listFunctions(String database) throws DatabaseNotExistException {
+        getDatabase(database);
+        return functions == null ? super.listFunctions(database) : functions.list(database);
+    }
+
+    @Override
+    public boolean functionExists(ObjectPath path) {
+        return functions == null ? super.functionExists(path) : functions.find(path).isPresent();
+    }
+
+    @Override
+    public CatalogFunction getFunction(ObjectPath path) throws FunctionNotExistException {
+        return functions == null ? super.getFunction(path)
+                : functions.find(path).orElseThrow(() -> new FunctionNotExistException(getName(), path));
+    }
+
+    @Override
+    public void createFunction(ObjectPath path, CatalogFunction function, boolean ignoreIfExists)
+            throws FunctionAlreadyExistException, DatabaseNotExistException {
+        getDatabase(path.getDatabaseName());
+        if (functions == null) {
+            LOG.warn("the function {} lasts only for this session: set the catalog's function-table", path);
+            super.createFunction(path, function, ignoreIfExists);
+        } else if (!functions.write(path, function, false) && !ignoreIfExists) {
+            throw new FunctionAlreadyExistException(getName(), path);
+        }
+    }
+
+    @Override
+    public void alterFunction(ObjectPath path, CatalogFunction function, boolean ignoreIfNotExists)
+            throws FunctionNotExistException {
+        if (functions == null) {
+            super.alterFunction(path, function, ignoreIfNotExists);
+        } else if (!functions.write(path, function, true) && !ignoreIfNotExists) {
+            throw new FunctionNotExistException(getName(), path);
+        }
+    }
+
+    @Override
+    public void dropFunction(ObjectPath path, boolean ignoreIfNotExists) throws FunctionNotExistException {
+        if (functions == null) {
+            super.dropFunction(path, ignoreIfNotExists);
+        } else if (!functions.write(path, null, true) && !ignoreIfNotExists) {
+            throw new FunctionNotExistException(getName(), path);
+        }
+    }
+
     private Optional<DescribeStreamResponse> describe(ObjectPath path) {
         try {
             return Lookups.describe(client, stream(path)).filter(DescribeStreamResponse::hasSchema);
@@ -191,7 +250,8 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
 
     private static boolean hasConsumers(DescribeStreamResponse table) {
         return table.getCursorsList().stream()
-                .anyMatch(cursor -> !cursor.getConsumer().startsWith(TemporaryCursors.PREFIX));
+                .anyMatch(cursor -> !cursor.hasLeaseMs()
+                        || !cursor.getConsumer().startsWith(DefaultCursors.PREFIX));
     }
 
     private static String stream(ObjectPath path) {

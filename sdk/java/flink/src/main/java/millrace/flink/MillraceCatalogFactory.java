@@ -19,6 +19,8 @@ import org.apache.flink.table.factories.FactoryUtil;
 public final class MillraceCatalogFactory implements CatalogFactory {
     private static final ConfigOption<String> DEFAULT_DATABASE =
             ConfigOptions.key("default-database").stringType().defaultValue(MillraceCatalog.UNQUALIFIED);
+    private static final ConfigOption<String> FUNCTION_TABLE =
+            ConfigOptions.key("function-table").stringType().noDefaultValue();
 
     @Override
     public String factoryIdentifier() {
@@ -34,7 +36,7 @@ public final class MillraceCatalogFactory implements CatalogFactory {
     public Set<ConfigOption<?>> optionalOptions() {
         var options = new HashSet<>(MillraceOptions.OPTIONAL);
         options.removeAll(Set.of(STREAMS, PREFIX, SINK_NAME));
-        options.addAll(List.of(DEFAULT_DATABASE, FactoryUtil.SINK_PARALLELISM));
+        options.addAll(List.of(DEFAULT_DATABASE, FUNCTION_TABLE, FactoryUtil.SINK_PARALLELISM));
         return options;
     }
 
@@ -44,7 +46,9 @@ public final class MillraceCatalogFactory implements CatalogFactory {
         var options = Configuration.fromMap(context.getOptions());
         MillraceOptions.checkConnection(options);
         String database = options.get(DEFAULT_DATABASE);
+        String functionTable = options.get(FUNCTION_TABLE);
         options.removeConfig(DEFAULT_DATABASE);
-        return new MillraceCatalog(context.getName(), database, options);
+        options.removeConfig(FUNCTION_TABLE);
+        return new MillraceCatalog(context.getName(), database, functionTable, options);
     }
 }

@@ -47,6 +47,7 @@ public final class MillraceOptions {
             ConfigOptions.key("sink.progress-table").stringType().defaultValue("flink/sinks");
     public static final ConfigOption<MemorySize> BUFFER_BYTES_MAX = size("sink.buffer-bytes-max", 128);
     public static final ConfigOption<MemorySize> COMMIT_BYTES_MAX = size("sink.commit-bytes-max", 16);
+    public static final ConfigOption<Boolean> REPLACE_ROWS = flag("sink.replace-rows");
     public static final ConfigOption<Boolean> REFUSE_STALE =
             ConfigOptions.key("sink.refuse-stale-rows").booleanType().noDefaultValue();
 
@@ -61,7 +62,8 @@ public final class MillraceOptions {
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,
             PREFIX, REMOVED, CONSUMER, START, BOUNDED, INSERT_ONLY, ACCEPT_PARTIAL, ACCEPT_TRIMMED,
             ACCEPT_INCOMPLETE, ACCEPT_CHANGED_QUERY, IDLE_LAG, VERSION_BYTES_MAX,
-            SINK_NAME, SINK_GROUP, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX, REFUSE_STALE);
+            SINK_NAME, SINK_GROUP, PROGRESS_TABLE, BUFFER_BYTES_MAX, COMMIT_BYTES_MAX, REFUSE_STALE,
+            REPLACE_ROWS);
 
     /** Where a source without restored state starts. */
     public enum Start { OLDEST, NEWEST, CURSOR }

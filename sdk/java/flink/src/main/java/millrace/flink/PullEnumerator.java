@@ -44,7 +44,7 @@ final class PullEnumerator implements SplitEnumerator<Position, ScanState> {
         this.scan = scan;
         this.first = first;
         job = Objects.requireNonNull(context.metricGroup().getAllVariables().get("<job_id>"), "the job's id");
-        member = new JobCuts.Member(scan, first.end(), context.currentParallelism(), this::queueSend);
+        member = new JobCuts.Member(scan, first, context.currentParallelism(), this::queueSend);
         cuts = JobCuts.join(job, member);
     }
 

@@ -149,7 +149,7 @@ final class PullReader implements SourceReader<LogRecord, Position> {
             completed = checkpoint;
             wake();
         } else if (splits != null) {
-            // Nobody waits for temporary cursors.
+            // Nobody waits for the cursors of a job without a consumer.
             splits.forEach(split -> split.checkpointCompleted(checkpoint));
         }
     }

@@ -2,8 +2,6 @@ package millrace.flink;
 
 import static org.apache.flink.util.Preconditions.checkState;
 
-import java.util.Map;
-import millrace.flink.Events.Horizon;
 import org.apache.flink.api.connector.source.Boundedness;
 import org.apache.flink.api.connector.source.Source;
 import org.apache.flink.api.connector.source.SourceReader;
@@ -29,7 +27,7 @@ record PullSource(Scan scan) implements Source<LogRecord, Position, ScanState> {
 
     @Override
     public SplitEnumerator<Position, ScanState> createEnumerator(SplitEnumeratorContext<Position> context) {
-        return new PullEnumerator(context, scan, new ScanState(Horizon.NONE.version(), Map.of()));
+        return new PullEnumerator(context, scan, ScanState.NEW);
     }
 
     @Override

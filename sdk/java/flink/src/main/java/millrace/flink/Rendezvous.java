@@ -27,8 +27,8 @@ import org.apache.flink.util.InstantiationUtil;
 record Rendezvous(String job, String group, long checkpoint, Set<UUID> scans, Backlog backlog, boolean isDone)
         implements AggregateFunction<Object, NavigableMap<Long, Rendezvous.Round>, byte[]> {
     /** The backlogs are ordered by name. */
-    record Reply(JobCuts.Verdict verdict, boolean isOwnInputWhole, List<Backlog> backlogs)
-            implements Serializable {}
+    record Reply(JobCuts.Verdict verdict, boolean isOwnInputWhole, boolean isOwnInputRestored,
+            List<Backlog> backlogs) implements Serializable {}
 
     record Round(JobCuts.Checkpoint cuts, Set<UUID> scans, Map<String, Backlog> backlogs) {}
 
@@ -69,9 +69,9 @@ record Rendezvous(String job, String group, long checkpoint, Set<UUID> scans, Ba
     @Override
     public byte[] getResult(NavigableMap<Long, Round> rounds) {
         var round = backlog == null && !isDone ? rounds.get(checkpoint) : null;
-        var reply = round == null ? new Reply(JobCuts.Verdict.TORN, false, List.of())
+        var reply = round == null ? new Reply(JobCuts.Verdict.TORN, false, false, List.of())
                 : new Reply(round.cuts.verdict(round.scans),
-                        round.cuts.verdict(scans) == JobCuts.Verdict.WHOLE,
+                        round.cuts.verdict(scans) == JobCuts.Verdict.WHOLE, round.cuts.hasRestored(scans),
                         List.copyOf(round.backlogs.values()));
         try {
             return InstantiationUtil.serializeObject(reply);

@@ -19,6 +19,9 @@ import org.apache.flink.runtime.execution.SuppressRestartsException;
  *     of a scan that has finished
  */
 record ScanState(long end, Map<String, UUID> queries) {
+    /** Of a scan that is not restored. */
+    static final ScanState NEW = new ScanState(Events.Horizon.NONE.version(), Map.of());
+
     /** Flink would start a new operator empty while the scan continues, and keep a changed one's state. */
     void checkContinuesAs(Map<String, UUID> now) {
         now.forEach((table, query) -> {

@@ -28,9 +28,11 @@ final class Split {
         this.client = client;
         this.start = start;
         hasHistory = scan.plan() == null;
-        var named = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
+        boolean endsLeases = scan.options().get(MillraceOptions.START) != MillraceOptions.Start.CURSOR;
+        var named = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name, endsLeases))
+                .orElse(null);
         cursors = named != null || scan.isBounded() ? named
-                : Cursors.temporary(client, scan, start.request().getStreamsList());
+                : new Cursors(client, new DefaultCursors(client, scan, start.request().getStreamsList()));
         fetcher = new Fetcher(new CheckedPull(scan, client, named, start), onChange);
     }
 
@@ -119,7 +121,7 @@ final class Split {
     }
 
     void close() {
-        scan.temporaryConsumer().ifPresent(name -> new Cursors(client, name)
+        scan.temporaryConsumer().ifPresent(name -> new Cursors(client, name, false)
                 .deleteAndClose(start.request().getStreamsList(), fetcher.opened::join));
         fetcher.close();
         if (cursors != null) {

@@ -41,6 +41,44 @@ class CatalogTest extends SqlTestBase {
         assertEquals(List.of(), client.listStreams("kinds"));
     }
 
+    /** A function for the catalog to store. */
+    public static final class Twice extends ScalarFunction {
+        private static final long serialVersionUID = 1;
+
+        public Integer eval(Integer number) {
+            return 2 * number;
+        }
+    }
+
+    @Test
+    void anotherSessionFindsTheFunctionsOfAFunctionTable() {
+        var sessions = List.of(flink(BATCH), flink(BATCH));
+        for (var flink : sessions) {
+            flink.executeSql("CREATE CATALOG c WITH ('type' = 'millrace', 'function-table' = 'functions', "
+                    + "'addresses' = '" + node.address() + "')");
+            flink.useCatalog("c");
+        }
+        String create = "CREATE FUNCTION Twice AS '" + Twice.class.getName() + "'";
+        sessions.get(0).executeSql(create);
+        var other = sessions.get(1);
+        assertEquals("+I[42]", select(other, "(SELECT twice(21))"));
+        assertEquals(List.of("twice"), List.of(other.listUserDefinedFunctions()));
+        assertFails("already exists", () -> other.executeSql(create));
+        other.executeSql("DROP FUNCTION twice");
+        assertEquals(0, sessions.get(0).listUserDefinedFunctions().length);
+        var stored = "1\nJAVA\n" + Twice.class.getName();
+        assertEquals(List.of(stored, ""), values("functions"));
+    }
+
+    @Test
+    void aTableIsReplacedByAQuery() throws Exception {
+        recreate("replaced");
+        client.transact(put("replaced", 7, 7).build());
+        String query = "SELECT * FROM (VALUES (1, 10), (1, 5)) AS t(k, n)";
+        catalog().executeSql("CREATE OR REPLACE TABLE replaced AS " + query).await();
+        assertEquals(2, values("replaced").size());
+    }
+
     @Test
     void batchLookupAndTemporalJoinsSeeTheirOwnTimes() throws Exception {
         var flink = catalog();

@@ -1,6 +1,11 @@
 package millrace.flink;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
 import java.nio.file.Path;
+import java.util.List;
+import millrace.v1.PullRequest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -23,6 +28,61 @@ class CursorStartTest extends SqlTestBase {
         awaitRows("copied", "1=11", job);
         job.cancel().get();
         catalog().executeSql("DROP TABLE stock");
+    }
+
+    @Test
+    void aJobHasItsCursorsBeforeItsFirstCheckpointAndAnotherMayTakeThemUntilThen() throws Exception {
+        recreate("early", "late");
+        client.transact(put("early", 1, 10).build());
+        node.cli("stream", "compact", "early");
+        String copy = "late SELECT * FROM early /*+ OPTIONS('scan.consumer' = '%s') */";
+        String[] rarely = {"execution.checkpointing.interval=1h", "execution.checkpointing.min-pause=1h"};
+        assertFails("cannot have cursors",
+                () -> start(catalog(rarely), copy.formatted("a b")).getJobExecutionResult().get());
+        var job = start(catalog(rarely), copy.formatted("copy"));
+        while (client.describeStream("early").getCursorsCount() == 0) {
+            Thread.sleep(50);
+        }
+        job.cancel().get();
+        assertTrue(client.describeStream("early").getCursors(0).hasLeaseMs());
+
+        job = start(catalog(), copy.formatted("copy"));
+        awaitRows("late", "1=10", job);
+        while (client.describeStream("early").getCursors(0).hasLeaseMs()) {
+            Thread.sleep(50);
+        }
+        job.cancel().get();
+        String again = "late /*+ OPTIONS('sink.name' = 'again') */ " + copy.substring(5).formatted("copy");
+        assertFails("already has a cursor", () -> start(catalog(), again).getJobExecutionResult().get());
+    }
+
+    @Test
+    void aNewJobReplacesTheRowsOfItsTargetInOneCommit(@TempDir Path directory) throws Exception {
+        recreate("parts", "listed");
+        client.transact(put("parts", 1, 10).mergeFrom(put("parts", 2, 20).build()).build());
+        String copy = "listed /*+ OPTIONS('sink.replace-rows' = 'true'%s) */ SELECT * FROM parts";
+        var job = start(catalog(), copy.formatted(""));
+        awaitRows("listed", "1=10 2=20", job);
+        job.cancel().get();
+
+        long before = client.transact(delete("parts", 1).build()).getVersion();
+        node.cli("stream", "compact", "parts");
+        job = start(catalog(), copy.formatted(""));
+        awaitRows("listed", "2=20", job);
+        try (var pull = client.pull(PullRequest.newBuilder().addStreams("listed").setAfter(before).build())) {
+            pull.next();
+            var keys = pull.next().getRecordsList().stream().map(of -> of.getKey().toStringUtf8()).toList();
+            assertEquals(List.of("", "[2]"), List.of(keys.get(0), keys.get(keys.size() - 1)));
+        }
+        String savepoint = stop(job, directory);
+        client.transact(put("parts", 3, 30).build());
+        job = start(catalog(savepoint), copy.formatted(""));
+        awaitRows("listed", "2=20 3=30", job);
+        var renamed = catalog(stop(job, directory), "execution.state-recovery.ignore-unclaimed-state=true");
+        String options = ", 'sink.name' = 'other'";
+        String changed = copy.formatted(options) + " /*+ OPTIONS('scan.accept-changed-query' = 'true') */";
+        assertFails("would leave only later", () -> start(renamed, changed).getJobExecutionResult().get());
+        assertEquals("2=20 3=30", rows("listed"));
     }
 
     @Test

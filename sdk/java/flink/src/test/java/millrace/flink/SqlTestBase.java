@@ -187,8 +187,14 @@ abstract class SqlTestBase extends ConnectorTestBase {
         var rows = new HashMap<ByteString, String>();
         try (var pull = client.pull(PullRequest.newBuilder().addStreams(table).build())) {
             for (var version = pull.next(); version != null; version = pull.next()) {
-                version.getRecordsList()
-                        .forEach(row -> rows.put(row.getKey(), row.getValue().toStringUtf8()));
+                for (var row : version.getRecordsList()) {
+                    if (row.getKey().isEmpty()) {
+                        // A truncate.
+                        rows.clear();
+                    } else {
+                        rows.put(row.getKey(), row.getValue().toStringUtf8());
+                    }
+                }
             }
         }
         return rows.values().stream().filter(row -> !row.isEmpty())
