@@ -181,9 +181,12 @@ impl Relation {
             visit(row)
         });
         scan.await?;
+        if !is_reverse {
+            return Ok(());
+        }
         for [first, end] in padding::displaced(table, &last, fixed_count) {
             let range = Range::between(self.encode(&first), self.encode(&end));
-            if is_reverse && !self.stored_page(tx, &range, 1).await?.0.is_empty() {
+            if !self.stored_page(tx, &range, 1).await?.0.is_empty() {
                 return Err(padding::unordered());
             }
         }
