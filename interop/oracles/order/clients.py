@@ -160,7 +160,7 @@ class ApiClient(Client):
 
 
 class ReaderClient(ApiClient):
-    """Answers a transaction without appends from its copy, once a table reader has brought that up to date."""
+    """Answers a transaction without appends from its copy, once a table reader has updated that."""
 
     def __init__(self, cluster: Millrace, index: int, bug: OrderBug | None) -> None:
         super().__init__(cluster, index, bug)

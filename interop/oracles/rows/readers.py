@@ -104,7 +104,9 @@ def table_reader(subject: Subject, replica: Replica) -> Result:
     """It stores its position, and checks the old rows against its copy."""
     consumer, position = f"reader-of-{subject.name}", replica.position or ""
     sdk = subject.via.sdk
-    with sdk.read_tables(subject.name, consumer=consumer, resume=position, old_rows=True, once=True) as events:
+    with sdk.read_tables(
+        subject.name, consumer=consumer, resume=position, old_rows=True, once=True
+    ) as events:
         for event in events:
             replica.apply_event(event, has_old_rows=True)
             if isinstance(event, millrace.Commit):
@@ -135,7 +137,9 @@ def api_table_reader(subject: Subject, replica: Replica) -> Result:
             replica.apply("put" if "row" in row else "delete", row["key"], row.get("row", ""), {})
     commit = events[-1]["commit"]
     replica.position = commit["position"]
-    api.call("advance-cursor", {"consumer": commit["cursor"], "streams": tables, "version": commit["version"]})
+    api.call(
+        "advance-cursor", {"consumer": commit["cursor"], "streams": tables, "version": commit["version"]}
+    )
     return replica.rows.values()
 
 
