@@ -36,6 +36,7 @@ impl Application {
         let options = options.resume(position.get());
         let options = if has_old_rows { options.old_rows() } else { options };
         let options = if self.below(2) == 0 { options.merge() } else { options };
+        let options = if self.below(2) == 0 { options.remote(None) } else { options };
         let mut reader = open.db.read_tables(&[open.table.name(), RELOADED], options).await?;
         let mut tables = stored.borrow().clone();
         for _ in 0..self.below(40) {

@@ -263,6 +263,44 @@ fn a_position_of_other_tables_or_another_shard_starts_over() {
 }
 
 #[test]
+fn readers_that_open_beside_replacements_commit_no_empty_table() {
+    with_node(async |node, db| {
+        let (schema, other) =
+            (&"k int primary key".parse::<Schema>().unwrap(), db.table("u").await.unwrap());
+        let replace = async || {
+            let replacing = db.run(async |tx| {
+                if let Some(old) = tx.table("t").await? {
+                    tx.delete_table(&old).await?;
+                }
+                tx.put(&tx.create_table("t", schema).await?, "[1]", r#"{"k":1}"#)
+            });
+            replacing.await.unwrap();
+            put(&db, &other, "k", "v").await;
+        };
+        replace().await;
+        let (reading, is_done) = (connect(node).await, std::cell::Cell::new(false));
+        let read = async |name: u32| {
+            let options = Options::new().consumer(name.to_string()).remote(None);
+            let mut reader = reading.read_tables(&["t", "u"], options.clone()).await.unwrap();
+            let resuming = options.resume(next_commit(&mut reader).await.1);
+            while !is_done.get() {
+                let mut reader = reading.read_tables(&["t", "u"], resuming.clone()).await.unwrap();
+                let events = next_commit(&mut reader).await.0;
+                assert!(!events.contains("reset t") || events.contains("t [1]="), "{events}");
+            }
+        };
+        let write = async {
+            for _ in 0..60 {
+                replace().await;
+                tokio::time::sleep(Duration::from_millis(30)).await;
+            }
+            is_done.set(true);
+        };
+        futures_util::future::join(futures_util::future::join_all((0..8).map(read)), write).await;
+    });
+}
+
+#[test]
 fn a_position_of_another_cluster_starts_over() {
     let mut position = TablePosition::default();
     for key in ["a", "b"] {

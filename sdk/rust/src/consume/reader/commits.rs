@@ -29,7 +29,7 @@ pub(super) struct Committer {
     target: Version,
     has_reached_target: bool,
     /// Nor does it commit before, so that the rows after a reset are not of the distant past.
-    skips_to_target: bool,
+    pub(super) skips_to_target: bool,
     /// The tables are reporting their events before a commit at `position`.
     is_committing: bool,
     /// The batch after that commit.

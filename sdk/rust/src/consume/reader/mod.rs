@@ -19,6 +19,7 @@ use self::commits::{Commits, Committer};
 pub use self::options::TableReaderOptions;
 pub use self::position::TablePosition;
 use self::tables::Tables;
+use super::cursors::AFTER_DELETION;
 use crate::catalog::Effect;
 use crate::{
     Bytes, Checkpointer, Code, Database, Error, Result, Schema, Stream, StreamId, Version, lock,
@@ -105,31 +106,56 @@ impl Database {
     pub async fn read_tables(
         &self,
         names: &[&str],
-        mut options: TableReaderOptions,
+        options: TableReaderOptions,
     ) -> Result<TableReader> {
         options.check()?;
         let names =
             Vec::from_iter(BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned())));
-        let tables = self.find_all(&names).await?;
+        let deadline = self.deadline(self.0.limits.timeout);
+        let mut tables = self.find_all(&names).await?;
+        loop {
+            let error = match Box::pin(self.open_reader(&names, &tables, options.clone())).await {
+                Err(error) if AFTER_DELETION.contains(&error.code()) => error,
+                opened => return opened,
+            };
+            let current = self.find_all(&names).await?;
+            let is_replaced = current.iter().zip(&tables).any(|(new, old)| new.id != old.id);
+            if !is_replaced || self.0.clock.now() >= deadline {
+                return Err(error);
+            }
+            tables = current;
+        }
+    }
+
+    /// `tables` are those of the sorted names.
+    async fn open_reader(
+        &self,
+        names: &[String],
+        tables: &[Stream],
+        mut options: TableReaderOptions,
+    ) -> Result<TableReader> {
         if let Some(stream) = tables.iter().find(|of| !of.is_table()) {
             return Err(Error::new(Code::WrongKind, format!("{:?} is not a table", stream.name)));
         }
         let log_id = self.retrying(|| self.0.session.log_id()).await?;
-        let selection = options.selection(log_id.unwrap_or_default(), &names);
+        let selection = options.selection(log_id.unwrap_or_default(), names);
         if let Some(position) = options.position {
             options.after = Some(self.version_to_resume(position, selection).await?);
         }
-        let (listed, subscribing) = (Vec::from_iter(&tables), options.for_subscription());
+        let (listed, subscribing) = (Vec::from_iter(tables), options.for_subscription());
         let latest = self.latest_version().await?;
-        let new = self.find_new(&tables, &options, latest).await?;
+        let new = self.find_new(tables, &options, latest).await?;
         let subscription = match options.cursor_name() {
             Some(name) => self.subscribe_with(&name, &listed, subscribing).await?,
             None => self.subscribe_read_only(None, &listed, subscribing).await?.0,
         };
         let of_subscription = options.consumer.is_some().then(|| subscription.checkpointer());
+        // Before its creation, a successor would pass for an empty table.
+        let has_successor = tables.iter().any(|of| of.may_be_successor && new.contains(&of.id));
         let tables = Tables::new(self, &subscription, &new, &options);
         let latest = TablePosition { version: latest, selection };
-        let committer = Box::new(Committer::new(self, (subscription, tables), options, latest));
+        let mut committer = Box::new(Committer::new(self, (subscription, tables), options, latest));
+        committer.skips_to_target |= has_successor;
         let commits = Arc::clone(&committer.commits);
         let events = stream::try_unfold(committer, |mut committer| async move {
             Ok(committer.next().await?.map(|event| (event, committer)))

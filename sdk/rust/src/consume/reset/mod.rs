@@ -200,6 +200,9 @@ impl Reset {
         let selectors =
             successors.iter().map(|of| Selector::PredecessorsAfter(of.id, position(of.id)));
         let catalog = db.look_up(selectors.collect()).await?;
+        // A table that is deleted by now shows no predecessors, and opening its cursor need not fail.
+        let ids = Vec::from_iter(successors.iter().map(|of| of.id));
+        db.retrying(|| db.0.session.check_not_deleted(ids.clone())).await?;
         let former = |table: &Stream| catalog.predecessors(table.id).last();
         let deleted = Vec::from_iter(successors.iter().filter_map(|table| former(table)));
         let deletions = db.retrying(|| db.0.session.deletions(deleted.clone())).await?;
