@@ -15,6 +15,8 @@ pub(crate) struct Waiting {
     pub(crate) stream: StreamId,
     pub(crate) consumer: String,
     pub(crate) after: Version,
+    /// The size of a dropped table; otherwise zero.
+    pub(crate) bytes: u64,
 }
 
 /// The main cursor of a subscription by prefix.
@@ -25,7 +27,7 @@ struct Main {
     began: Version,
 }
 
-/// Those who wait for one of `states`. `dropped` has the versions at which tables were dropped.
+/// The consumers that need one of `states`. `dropped` has the versions at which tables were dropped.
 pub(crate) async fn waiting(
     cx: Context<'_>,
     states: &[StreamState],
@@ -58,6 +60,7 @@ pub(crate) async fn waiting(
             stream: table.stream,
             consumer: consumer.clone(),
             after: position,
+            bytes: table.bytes,
         }));
     }
     Ok(waiting)

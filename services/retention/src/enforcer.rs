@@ -50,6 +50,8 @@ struct Enforcer<'a> {
     due: DueStreams,
     abandoned: Abandoned,
     lagging: Lagging,
+    /// The expired cursors whose consumers may still have cursors on the streams' snapshots.
+    expired: BTreeMap<StreamId, Vec<String>>,
     /// The ledger could be read since.
     served_since: Time,
     report: status::Retention,
@@ -90,6 +92,7 @@ pub fn enforce<'a>(
         due: DueStreams::default(),
         abandoned: Abandoned::new(&settings.knobs),
         lagging: Lagging::new(&settings.knobs, host.now()),
+        expired: BTreeMap::new(),
         served_since: host.now(),
         report: status::Retention::default(),
     };
@@ -162,6 +165,7 @@ impl Enforcer<'_> {
             result = self.trim(some, read_through).await.and(result);
         }
         result = passed.and(result);
+        result = snapshot_cursors::drop_expired(cx, &mut self.expired).await.and(result);
         // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
         result = self.purge.pass(cx).await.and(result);
         result = tidy(cx.session).await.and(result);
@@ -170,13 +174,14 @@ impl Enforcer<'_> {
                 stream,
                 consumer,
                 after: Version::ZERO,
+                bytes: 0,
             })
         });
         let waiting = Vec::from_iter(unseen.chain(self.purge.waiting.drain(..)));
         let (abandoned, dropped_count) = self.abandoned.pass(cx, &waiting, &cx.host.ages()).await?;
         self.report.cursors_dropped += dropped_count;
         self.report_abandoned(abandoned);
-        let lagging = self.lagging.pass(cx).await?;
+        let lagging = self.lagging.pass(cx, &waiting).await?;
         self.report_lagging(lagging);
         result
     }
@@ -211,8 +216,7 @@ impl Enforcer<'_> {
                     self.due.carried_out.insert(stream, floor);
                     if !dropped.is_empty() {
                         cx.host.publish(&self.report);
-                        result =
-                            snapshot_cursors::drop_expired(cx, stream, dropped).await.and(result);
+                        self.expired.entry(stream).or_default().extend(dropped);
                     }
                 }
                 Err(error) => result = Err(error).with_context(|| format!("{stream}")),

@@ -14,6 +14,7 @@ use status::LaggingConsumer;
 
 use crate::abandoned::SEARCHES_PER_PERIOD;
 use crate::context::Context;
+use crate::dropped::Waiting;
 
 /// A consumer lags if it has yet to read so many segments of one stream.
 const SEGMENTS_MIN: u64 = 16;
@@ -41,7 +42,11 @@ impl Lagging {
     }
 
     /// Returns each lagging consumer once, with the largest stream in which it lags.
-    pub(crate) async fn pass(&mut self, cx: Context<'_>) -> Result<Vec<LaggingConsumer>> {
+    pub(crate) async fn pass(
+        &mut self,
+        cx: Context<'_>,
+        waiting: &[Waiting],
+    ) -> Result<Vec<LaggingConsumer>> {
         let mut streams = Vec::from_iter(self.found.iter().copied());
         if !self.interval.is_zero() && cx.host.now().since(self.searched_at) > self.interval {
             self.searched_at = cx.host.now();
@@ -62,13 +67,23 @@ impl Lagging {
             found.extend(consumers.is_err().then_some(state.stream));
             for consumer in consumers.unwrap_or_default() {
                 found.insert(state.stream);
-                if report.iter().all(|of| of.consumer != consumer) {
-                    let (stream, stream_bytes) = (state.stream.0, state.bytes);
-                    report.push(LaggingConsumer { consumer, stream, stream_bytes });
-                }
+                report.push(LaggingConsumer {
+                    consumer,
+                    stream: state.stream.0,
+                    stream_bytes: state.bytes,
+                });
             }
         }
         self.found = found;
+        let dropped = waiting.iter().filter(|of| of.bytes > self.bytes_min);
+        report.extend(dropped.map(|of| LaggingConsumer {
+            consumer: of.consumer.clone(),
+            stream: of.stream.0,
+            stream_bytes: of.bytes,
+        }));
+        report.sort_by_key(|of| core::cmp::Reverse(of.stream_bytes));
+        let mut named = BTreeSet::new();
+        report.retain(|of| named.insert(of.consumer.clone()));
         Ok(report)
     }
 

@@ -26,7 +26,7 @@ const ORPHANS_MAX: usize = DELETIONS_MAX / 64;
 pub(crate) struct Purge {
     deletions: Deletions,
     due: Unpurged,
-    /// Those for whom the last pass has kept the records of dropped tables.
+    /// The consumers for which the last pass has kept dropped tables.
     pub(crate) waiting: Vec<Waiting>,
     /// The highest floor of a deleted stream. The ledger does not keep those.
     pub(crate) highest_floor: Version,

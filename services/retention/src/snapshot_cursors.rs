@@ -1,20 +1,30 @@
 //! Drops a consumer's cursor on a snapshot once its cursor on the stream has expired. It has no lease of its
 //! own.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use client::Transaction;
+use common::StreamId;
 use common::internal::{LedgerReplica, Selector};
 use common::retention::Change;
-use common::{Code, StreamId};
 
 use crate::context::Context;
 
-/// `names` are the expired cursors of `stream`. Skips the consumers that have returned.
+/// `expired` has the names of the expired cursors. After an error, it keeps those that remain.
 pub(crate) async fn drop_expired(
     cx: Context<'_>,
-    stream: StreamId,
-    mut names: Vec<String>,
+    expired: &mut BTreeMap<StreamId, Vec<String>>,
 ) -> Result<()> {
+    while let Some(first) = expired.first_entry() {
+        drop_of_stream(cx, *first.key(), first.get().clone()).await?;
+        first.remove();
+    }
+    Ok(())
+}
+
+/// Skips the consumers that have returned.
+async fn drop_of_stream(cx: Context<'_>, stream: StreamId, mut names: Vec<String>) -> Result<()> {
     let catalog = cx.session.look_up(vec![Selector::snapshot_of(stream)]).await?;
     let Some(store) = catalog.snapshot_stream(stream) else { return Ok(()) };
     let select = move |ledger: &LedgerReplica| {
@@ -31,10 +41,7 @@ pub(crate) async fn drop_expired(
         for of in [stream, store] {
             transaction.record(StreamId::RETENTION, &Change::drop_cursor(of, &name).to_record());
         }
-        match cx.session.commit(transaction).await {
-            Err(error) if error.code() != Code::Conflict => return Err(error.into()),
-            _ => {}
-        }
+        cx.session.commit(transaction).await?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! A subscription by prefix finishes the tables that a transaction has dropped.
 
 use millrace_client::{Batch, Start, StreamId, SubscribeOptions, Subscription, Version};
+use serde_json::json;
 use tests::eventually;
 
 use super::catalog::create_many;
@@ -56,7 +57,10 @@ fn a_stopped_subscription_reads_a_dropped_table_and_then_frees_it() {
             }
             let expected = [(seen, "[3]"), (kept, "[3]"), (successor, "[4]")];
             assert_eq!(records, expected.map(|(id, key)| (id, key.into())));
-            assert_eq!((deleted, created), (vec![seen], vec![(successor, "order-seen".into())]));
+            assert_eq!(
+                (deleted, created),
+                (vec![seen, unseen], vec![(successor, "order-seen".into())])
+            );
             let is_freed = async || is_empty(node, seen).await && is_empty(node, unseen).await;
             eventually("the dropped tables are trimmed", is_freed).await;
             drop((audit, resume(last).await));
@@ -108,6 +112,75 @@ fn a_forced_deletion_or_the_end_of_the_subscription_frees_the_table() {
 
         db.unsubscribe("audit", &[&kept]).await.unwrap();
         eventually("the dropped one", async || is_empty(node, dropped.stream().id()).await).await;
+    });
+}
+
+#[test]
+fn a_drop_is_reported_to_the_consumers_that_have_had_the_table() {
+    with_node(async |node, db| {
+        let (table, kept) = (typed(&db, "order-a").await, typed(&db, "order-b").await);
+        let open = async |name| db.subscribe_with(name, &[], options()).await;
+        drop(open("holder").await.unwrap());
+        let first = insert(&db, &[&table, &kept], 1).await;
+        let last = insert(&db, &[&table, &kept], 2).await;
+        let mut finished = open("finished").await.unwrap();
+        while finished.next_batch().await.unwrap().version < last {}
+        finished.checkpoint(last).await.unwrap();
+        drop(finished);
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        wait_for_purge(node, &db).await;
+        let batch = open("finished").await.unwrap().next_batch().await.unwrap();
+        assert_eq!((batch.deleted, batch.records), (vec![table.stream().id()], vec![]));
+
+        let mut new = open("new").await.unwrap();
+        assert_eq!(keys(&next_with_records(&mut new).await), [(kept.stream().id(), "[1]".into())]);
+        new.checkpoint(first).await.unwrap();
+        assert_eq!(code(open("new").await), Code::UnknownStream);
+        // Accepting a loss skips nothing that it can read.
+        let accepting = options().skip_deleted_through(Version::MAX);
+        let mut holder = db.subscribe_with("holder", &[], accepting).await.unwrap();
+        assert_eq!(next_with_records(&mut holder).await.records.len(), 2);
+    });
+}
+
+#[test]
+fn the_status_names_the_consumer_of_a_large_dropped_table() {
+    let directory = tempfile::tempdir().unwrap();
+    let node =
+        Node::start(directory.path(), &[tests::TINY_FILES, &["--retention-seconds", "1"]].concat());
+    let problems = || node.cli(&["status"]).one_json()["health"]["problems"].to_string();
+    run(async {
+        let db = connect(&node).await;
+        let table = db.table("order-a").await.unwrap();
+        drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+        for key in 0..120 {
+            put(&db, &table, &key.to_string(), &"7".repeat(50_000)).await;
+        }
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        tests::wait_until(|| problems().contains(r#"hold much space: 1, such as \"audit\""#));
+        node.cli(&["cursor", "drop", "__prefix/order-", "audit"]);
+        eventually("the purge", async || is_empty(&node, table.stream().id()).await).await;
+    });
+}
+
+#[test]
+fn a_remote_checkpoint_moves_a_leased_prefix_past_a_dropped_table() {
+    with_node(async |node, db| {
+        let request = json!({
+            "prefix": "order-", "consumer": "c", "continue_after_deletions": true, "lease_ms": 600_000,
+        });
+        api::pull(node, request.clone());
+        let table = typed(&db, "order-a").await;
+        insert(&db, &[&table], 1).await;
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        for expected in [1, 0] {
+            let responses = api::pull(node, request.clone());
+            let records = responses.iter().filter_map(|of| of["records"].as_array());
+            assert_eq!(records.flatten().count(), expected, "{responses:?}");
+            let version = &responses.last().unwrap()["version"];
+            let advance = json!({"prefix": "order-", "consumer": "c", "version": version});
+            assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
+        }
     });
 }
 

@@ -11,23 +11,23 @@ use common::message::StreamState;
 
 use super::Start;
 use super::cursors::Cursors;
-use super::dropped::Dropped;
+use super::dropped::{Candidate, Dropped};
 use super::follower::Starts;
 use super::prefix::{Progress, last_cursors, lowest_applied};
 use crate::catalog::Effect;
 use crate::stream::Deleted;
 use crate::{Code, Database, Error, Result, StreamId, Version};
 
-/// A deleted stream that [ends](DeletedEnd) after the consumer's position in it.
+/// A deleted stream's [end](DeletedEnd), and the consumer's position in it.
 #[derive(Clone, Copy)]
-struct Unread {
+struct Reading {
     end: DeletedEnd,
     applied: Version,
     trimmed_through: Version,
 }
 
-/// Fails if a deleted stream under the prefix has unread records. With `reads_dropped`, it returns those that
-/// the subscription can still read instead.
+/// Fails if a deleted stream under the prefix has unread records. With `reads_dropped`, it first takes
+/// out the dropped tables that the subscription can follow to their deletions.
 pub(super) async fn check_deleted(
     db: &Database,
     prefix: &str,
@@ -42,11 +42,12 @@ pub(super) async fn check_deleted(
             own.chain(progress.applied.or(progress.began)).min()
         }
     };
-    let Some(after) = after.filter(|_| skip_through < Version::MAX) else {
+    let unchecked_through = if reads_dropped { Version::ZERO } else { skip_through };
+    let Some(after) = after.filter(|_| unchecked_through < Version::MAX) else {
         return Ok(Dropped::default());
     };
     // Nodes up to 0.3.0 can commit a write shortly after the deletion of its stream.
-    let after = after.max(skip_through).minus_saturating(LIFE_VERSIONS_MAX);
+    let after = after.max(unchecked_through).minus_saturating(LIFE_VERSIONS_MAX);
     let mut deleted = db.deleted_under(prefix, after).await?;
     deleted.retain(|_, of| progress.on_reset.checks(of.kind));
     if deleted.is_empty() {
@@ -72,17 +73,21 @@ pub(super) async fn check_deleted(
     own.retain(|cursor| deleted.contains_key(&cursor.stream));
     own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
     applied.extend(own.iter().map(|cursor| (cursor.stream, cursor.checkpoint)));
-    let mut unread = find_unread(db, &applied, &deleted, (skip_through, latest)).await?;
+    let mut found = describe(db, &applied, &deleted, latest).await?;
     // A recorded cursor stays where it was, while the consumer's checkpoints move its main one.
-    let main = progress.applied.filter(|_| start == Start::Oldest && progress.began.is_some());
-    let readable = unread.iter().filter_map(|(id, of)| {
-        let start = of.applied.max(main.unwrap_or_default());
+    let began = progress.began.filter(|_| start == Start::Oldest);
+    let main = began.and(progress.applied).unwrap_or_default();
+    let readable = found.iter().filter_map(|(id, of)| {
+        let start = of.applied.max(main);
+        // It has never listed a table that was deleted before it began.
+        let began = began.filter(|_| own.iter().all(|cursor| cursor.stream != *id));
         let is_table = deleted[id].kind == Kind::Table;
-        (reads_dropped && is_table && of.trimmed_through <= start).then_some((*id, start))
+        let candidate = Candidate { start, deleted_after: began.unwrap_or_default() };
+        (reads_dropped && is_table && of.trimmed_through <= start).then_some((*id, candidate))
     });
     let dropped = Box::pin(Dropped::find(db, readable.collect(), &deleted)).await?;
-    unread.retain(|id, _| !dropped.contains(*id));
-    check_none(&unread, &deleted).map(|()| dropped)
+    found.retain(|id, _| !dropped.contains(*id));
+    check_read(&found, &deleted, skip_through).map(|()| dropped)
 }
 
 /// Whether a deleted stream has unread records whose loss no reader has accepted.
@@ -125,8 +130,8 @@ pub(super) async fn check_replaced(
     let unrecorded = names.iter().filter(|(id, of)| newest.get(&of.name) < Some(id));
     let unrecorded = unrecorded.filter_map(|(id, _)| Some((*id, summarized?)));
     let applied = unrecorded.chain(own.iter().map(|of| (of.stream, of.checkpoint))).collect();
-    let versions = (skip_through, db.latest_version().await?);
-    check_none(&find_unread(db, &applied, &names, versions).await?, &names)
+    let found = describe(db, &applied, &names, db.latest_version().await?).await?;
+    check_read(&found, &names, skip_through)
 }
 
 /// The lowest of the cursors whose records have expired. It may have been on any deleted stream.
@@ -134,12 +139,12 @@ fn summarized_checkpoint(cursors: &[LastCursor]) -> Option<Version> {
     cursors.iter().filter(|cursor| cursor.is_summary()).map(|cursor| cursor.checkpoint).min()
 }
 
-async fn find_unread(
+async fn describe(
     db: &Database,
     applied: &Starts,
     deleted: &BTreeMap<StreamId, Deleted>,
-    (skip_through, latest): (Version, Version),
-) -> Result<BTreeMap<StreamId, Unread>> {
+    latest: Version,
+) -> Result<BTreeMap<StreamId, Reading>> {
     let states = db.describe_all(&Vec::from_iter(applied.keys().copied()), latest).await?;
     let tables = applied.keys().map(|id| &deleted[id]).filter(|of| of.kind == Kind::Table);
     let names = Vec::from_iter(tables.map(|of| Selector::Name(of.name.clone())));
@@ -148,17 +153,20 @@ async fn find_unread(
         |id| deleted[&id].kind == Kind::Table && live.find(&deleted[&id].name).is_some();
     let ends = db.retrying(|| ends_of_deleted(&db.0.session, &states, is_replaced)).await?;
     let all = states.iter().map(|&StreamState { stream, trimmed_through, .. }| {
-        (stream, Unread { end: ends[&stream], applied: applied[&stream], trimmed_through })
+        (stream, Reading { end: ends[&stream], applied: applied[&stream], trimmed_through })
     });
-    Ok(all.filter(|(_, of)| of.end.version() > skip_through.max(of.applied)).collect())
+    Ok(all.collect())
 }
 
-fn check_none(
-    unread: &BTreeMap<StreamId, Unread>,
+/// Fails if one of the streams ends after the consumer's position in it.
+fn check_read(
+    found: &BTreeMap<StreamId, Reading>,
     deleted: &BTreeMap<StreamId, Deleted>,
+    skip_through: Version,
 ) -> Result<()> {
-    let last = unread.iter().max_by_key(|(_, of)| of.end.version());
-    let Some((id, &Unread { end, applied, .. })) = last else { return Ok(()) };
+    let unread = found.iter().filter(|(_, of)| of.end.version() > skip_through.max(of.applied));
+    let last = unread.max_by_key(|(_, of)| of.end.version());
+    let Some((id, &Reading { end, applied, .. })) = last else { return Ok(()) };
     let name = &deleted[id].name;
     let problem = match end {
         DeletedEnd::Record(_) => {

@@ -22,6 +22,13 @@ pub(super) struct Dropped {
     creations: BTreeMap<StreamId, Version>,
 }
 
+/// A deleted table that still has its records after `start`.
+pub(super) struct Candidate {
+    pub(super) start: Version,
+    /// An earlier deletion does not concern the subscription.
+    pub(super) deleted_after: Version,
+}
+
 struct DroppedTable {
     /// With its last schema.
     stream: Stream,
@@ -38,18 +45,21 @@ pub(super) enum PastChange {
 }
 
 impl Dropped {
-    /// Those of the deleted tables in `starts` that were dropped without force.
+    /// The candidates that were dropped without force.
     pub(super) async fn find(
         db: &Database,
-        mut starts: Starts,
+        candidates: BTreeMap<StreamId, Candidate>,
         deleted: &BTreeMap<StreamId, Deleted>,
     ) -> Result<Self> {
-        let ids = Vec::from_iter(starts.keys().copied());
+        let ids = Vec::from_iter(candidates.keys().copied());
         let deletions = db.retrying(|| db.0.session.deletions(ids.clone())).await?;
         let (mut marked, creations) =
             read_catalog(db, deletions.values().copied().collect()).await?;
-        marked.retain(|id| starts.contains_key(id));
-        starts.retain(|id, start| marked.contains(id) && Some(&*start) < deletions.get(id));
+        marked.retain(|id| {
+            candidates.get(id).is_some_and(|of| Some(&of.deleted_after) < deletions.get(id))
+        });
+        let starts = marked.iter().map(|id| (*id, candidates[id].start));
+        let starts = Starts::from_iter(starts.filter(|(id, start)| *start < deletions[id]));
         let Some(last) = starts.keys().map(|id| deletions[id]).max() else {
             return Ok(Self { marked, ..Self::default() });
         };

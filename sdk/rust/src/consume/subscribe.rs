@@ -468,7 +468,8 @@ impl SubscribeOptions {
         // A dropped table has lost its snapshot, and so its rows at the start.
         let reads_dropped = self.on_deletion == OnDeletion::Continue
             && cursors.prefix_stream().is_some()
-            && !self.with_rows;
+            && !self.with_rows
+            && !self.trusts_deletions;
         let position = (self.start, progress);
         check_deleted(&cursors.db, prefix, position, self.unchecked_through(), reads_dropped).await
     }

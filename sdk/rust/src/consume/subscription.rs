@@ -232,7 +232,8 @@ impl Subscription {
         self.begins_unfinished
     }
 
-    /// Why a subscription by prefix retains less than it should, if it does. It is also logged through
+    /// Set if a subscription by prefix cannot retain new streams and dropped tables. It is also logged
+    /// through
     /// `tracing`.
     #[must_use]
     pub fn warning(&self) -> Option<&str> {

@@ -139,6 +139,7 @@ impl Cursors {
                 for (stream, tags) in ledger.streams_of(&name) {
                     match (streams.contains(&stream), tags.inherits) {
                         _ if tags.subscription != Some(id) || deleted.contains(&stream) => {}
+                        _ if id.has_prefix && stream == id.main => {}
                         (true, true) => {
                             inheriting.push((stream, ledger.cursor(stream, &name)?.through))
                         }
@@ -156,7 +157,7 @@ impl Cursors {
                 let strays = Vec::from_iter(streams.iter().copied().filter(|id| !is_own(id)));
                 let is_whole = has_main && (strays.is_empty() || is_by_prefix);
                 separate.extend(strays);
-                omitted.retain(|(stream, position)| *stream != id.main && *position < through);
+                omitted.retain(|(_, position)| *position < through);
                 is_whole.then_some((
                     separate,
                     BTreeMap::from_iter(inheriting),
