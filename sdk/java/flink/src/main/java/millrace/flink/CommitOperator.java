@@ -13,7 +13,6 @@ import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.metrics.Counter;
-import org.apache.flink.runtime.execution.SuppressRestartsException;
 import org.apache.flink.runtime.state.StateInitializationContext;
 import org.apache.flink.runtime.state.StateSnapshotContext;
 import org.apache.flink.streaming.api.datastream.DataStream;
@@ -70,6 +69,7 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O>
                 .getListState(new ListStateDescriptor<>("commits", byte[].class));
         committer = new Committer(client, options);
         committer.recover(state.get());
+        Replacement.checkAlone(getRuntimeContext(), options, committer.owesTruncate());
         if (!options.contains(SINK_GROUP)) {
             Publication.publish(client, options, List.of(committer.backlog(0)), false);
         }
@@ -92,10 +92,8 @@ abstract class CommitOperator<I, O> extends AbstractStreamOperator<O>
         // A sink on its own needs only the verdict.
         call(checkpoint, options.contains(SINK_GROUP)
                 ? backlog : new Backlog("", backlog.sink(), "", List.of()));
-        if (replaces && call(checkpoint, null).isOwnInputRestored()) {
-            throw new SuppressRestartsException(new IllegalStateException("sink.replace-rows would leave "
-                    + "only later changes, because the job is restored: start a new job"));
-        }
+        Replacement.check(!replaces || !call(checkpoint, null).isOwnInputRestored(),
+                "would leave only later changes, because the job is restored: start a new job");
     }
 
     @Override

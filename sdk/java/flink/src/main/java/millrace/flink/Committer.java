@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static millrace.flink.MillraceOptions.PROGRESS_TABLE;
 import static millrace.flink.MillraceOptions.REPLACE_ROWS;
 import static millrace.flink.MillraceOptions.SINK_NAME;
-import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.IOException;
@@ -12,9 +11,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.NavigableMap;
 import java.util.TreeMap;
-import java.util.UUID;
 import millrace.client.Client;
-import millrace.v1.TransactRequest;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.memory.DataInputDeserializer;
 
@@ -70,17 +67,7 @@ final class Committer {
 
     /** Call it before the first output is added. The writers have created a missing target by then. */
     void addTruncate(long checkpoint) {
-        var names = options.get(STREAMS);
-        checkState(names.size() == 1, "sink.replace-rows needs the target's name in streams");
-        var target = Lookups.describe(client, names.get(0));
-        checkState(target.stream().allMatch(of -> of.getStream().getIsTable()),
-                "sink.replace-rows needs a table, and %s is a stream", names.get(0));
-        target.ifPresent(table -> {
-            var request = TransactRequest.newBuilder();
-            request.addWritesBuilder().setTable(names.get(0)).setTruncate(true);
-            pending.add(new Pending(checkpoint, new Chunk(UUID.randomUUID().toString(),
-                    request.build().toByteArray(), Chunk.INLINE, table.hasSchema() ? names : List.of())));
-        });
+        Replacement.truncate(client, options).ifPresent(chunk -> pending.add(new Pending(checkpoint, chunk)));
         owesTruncate = false;
     }
 

@@ -41,8 +41,6 @@ final class Cursors {
 
     private final Client client;
     private final String consumer;
-    // False for a job that starts at its cursors, whose leases are an operator's.
-    private final boolean endsLeases;
     // Null if the user has named the consumer.
     private final DefaultCursors defaults;
     private final NavigableMap<Long, Target> taken = new TreeMap<>();
@@ -52,6 +50,8 @@ final class Cursors {
     private final Set<String> withCursor = new HashSet<>();
     private long lastCompleted;
     private volatile MillraceException refusal;
+    // The streams of a new job's cursors, until it takes a checkpoint.
+    private volatile List<String> created = List.of();
 
     /**
      * Sinks hold their output until a checkpoint is whole, so a job that starts at the cursors needs its
@@ -59,18 +59,17 @@ final class Cursors {
      */
     private record Target(Position position, long version, boolean advances) {}
 
-    Cursors(Client client, String consumer, boolean endsLeases) {
-        this(client, consumer, endsLeases, null);
+    Cursors(Client client, String consumer) {
+        this(client, consumer, null);
     }
 
     /** For a job without a consumer. It goes on if it cannot have them, as jobs of earlier releases did. */
     Cursors(Client client, DefaultCursors defaults) {
-        this(client, defaults.name, false, defaults);
+        this(client, defaults.name, defaults);
     }
 
-    private Cursors(Client client, String consumer, boolean endsLeases, DefaultCursors defaults) {
+    private Cursors(Client client, String consumer, DefaultCursors defaults) {
         this.client = client;
-        this.endsLeases = endsLeases;
         this.consumer = consumer;
         this.defaults = defaults;
     }
@@ -91,8 +90,7 @@ final class Cursors {
         var leftOver = new ArrayList<String>();
         var used = new ArrayList<String>();
         for (String stream : streams) {
-            findCursor(stream).ifPresent(
-                    cursor -> (cursor.getLeaseMs() == FIRST_LEASE.toMillis() ? leftOver : used).add(stream));
+            findCursor(stream).ifPresent(cursor -> (hasFirstLease(cursor) ? leftOver : used).add(stream));
         }
         split(leftOver).forEach(some -> client.deleteCursor(consumer, some));
         return used;
@@ -100,8 +98,9 @@ final class Cursors {
 
     /** Creates a new job's cursors at the start of its pull, which has this first response. */
     void create(PullResponse first) {
+        created = first.getAddedList().stream().map(Stream::getName).toList();
         try {
-            for (var some : split(first.getAddedList().stream().map(Stream::getName).toList())) {
+            for (var some : split(created)) {
                 var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
                 // A new job accepts that earlier streams of these names are gone.
                 request.setSkipDeletedThrough(Long.MAX_VALUE);
@@ -127,6 +126,7 @@ final class Cursors {
     }
 
     void checkpointTaken(long checkpoint, Position position, long firstVersion) {
+        created = List.of();
         taken.put(checkpoint, new Target(position, firstVersion, false));
         if (taken.size() > CHECKPOINTS_MAX) {
             taken.pollFirstEntry();
@@ -158,15 +158,9 @@ final class Cursors {
         }
     }
 
-    /** Waits for the advance of a job's last checkpoint. */
+    /** Waits for the advance of a job's last checkpoint. A job that has taken none leaves no cursors. */
     void close() {
-        background.shutdown();
-        try {
-            background.awaitTermination(CLOSE_WAIT_MS, TimeUnit.MILLISECONDS);
-        } catch (InterruptedException interrupt) {
-            Thread.currentThread().interrupt();
-        }
-        background.shutdownNow();
+        deleteAndClose(created, () -> {});
     }
 
     /** In the background, because Flink interrupts a task that it cancels. A stream may be gone. */
@@ -180,10 +174,20 @@ final class Cursors {
             }
         }));
         boolean wasInterrupted = Thread.interrupted();
-        close();
+        awaitBackground();
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
         }
+    }
+
+    private void awaitBackground() {
+        background.shutdown();
+        try {
+            background.awaitTermination(CLOSE_WAIT_MS, TimeUnit.MILLISECONDS);
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+        }
+        background.shutdownNow();
     }
 
     /** A prefix may have more streams than a pull can list. */
@@ -195,13 +199,20 @@ final class Cursors {
         return parts;
     }
 
+    private static boolean hasFirstLease(Cursor cursor) {
+        return cursor.getLeaseMs() == FIRST_LEASE.toMillis();
+    }
+
     private Optional<Cursor> findCursor(String stream) {
         var all = client.describeStream(stream).getCursorsList();
         return all.stream().filter(cursor -> cursor.getConsumer().equals(consumer)).findAny();
     }
 
     /** Only a pull creates cursors, and removes their first lease. */
-    private void open(PullRequest.Builder request) {
+    private void open(PullRequest.Builder request, List<String> streams) {
+        // They have got that lease together. Any other is an operator's.
+        boolean endsLeases = streams.stream().map(this::findCursor).flatMap(Optional::stream).limit(1)
+                .anyMatch(Cursors::hasFirstLease);
         try (var pull = client.pull((endsLeases ? request.setLeaseMs(0) : request).build())) {
             pull.next();
         }
@@ -233,15 +244,31 @@ final class Cursors {
         if (!position.request().getConsumer().isEmpty()) {
             // The position is in snapshots, which its own request pins.
             if (!added.isEmpty()) {
-                open(position.request().toBuilder());
+                open(position.request().toBuilder(), List.copyOf(streams));
             }
             return;
         }
         for (var some : split(added)) {
-            open(PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some).setAfter(target.version));
+            var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
+            open(request.setAfter(target.version), some);
         }
         if (target.advances && !streams.isEmpty()) {
             client.advanceCursor(consumer, streams, target.version);
+        }
+        if (target.advances && position.request().hasPrefix() && streams.size() < position.streams().size()) {
+            passRemoved(position.request().getPrefix(), target.version);
+        }
+    }
+
+    /** A list of live streams does not move a prefix past the unread records of a dropped table. */
+    private void passRemoved(String prefix, long version) {
+        try {
+            client.advancePrefix(consumer, prefix, List.of(), version);
+        } catch (MillraceException error) {
+            // Then the prefix has no position either.
+            if (!Set.of("permission_denied", "unknown_cursor", "malformed").contains(error.code())) {
+                throw error;
+            }
         }
     }
 }

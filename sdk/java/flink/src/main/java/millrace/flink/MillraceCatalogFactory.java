@@ -35,7 +35,7 @@ public final class MillraceCatalogFactory implements CatalogFactory {
     @Override
     public Set<ConfigOption<?>> optionalOptions() {
         var options = new HashSet<>(MillraceOptions.OPTIONAL);
-        options.removeAll(Set.of(STREAMS, PREFIX, SINK_NAME));
+        options.removeAll(Set.of(STREAMS, PREFIX, SINK_NAME, MillraceOptions.REPLACE_ROWS));
         options.addAll(List.of(DEFAULT_DATABASE, FUNCTION_TABLE, FactoryUtil.SINK_PARALLELISM));
         return options;
     }

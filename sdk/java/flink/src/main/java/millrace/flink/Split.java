@@ -28,9 +28,7 @@ final class Split {
         this.client = client;
         this.start = start;
         hasHistory = scan.plan() == null;
-        boolean endsLeases = scan.options().get(MillraceOptions.START) != MillraceOptions.Start.CURSOR;
-        var named = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name, endsLeases))
-                .orElse(null);
+        var named = scan.options().getOptional(CONSUMER).map(name -> new Cursors(client, name)).orElse(null);
         cursors = named != null || scan.isBounded() ? named
                 : new Cursors(client, new DefaultCursors(client, scan, start.request().getStreamsList()));
         fetcher = new Fetcher(new CheckedPull(scan, client, named, start), onChange);
@@ -121,7 +119,7 @@ final class Split {
     }
 
     void close() {
-        scan.temporaryConsumer().ifPresent(name -> new Cursors(client, name, false)
+        scan.temporaryConsumer().ifPresent(name -> new Cursors(client, name)
                 .deleteAndClose(start.request().getStreamsList(), fetcher.opened::join));
         fetcher.close();
         if (cursors != null) {

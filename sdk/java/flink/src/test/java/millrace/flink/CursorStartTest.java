@@ -43,8 +43,16 @@ class CursorStartTest extends SqlTestBase {
         while (client.describeStream("early").getCursorsCount() == 0) {
             Thread.sleep(50);
         }
+        long leaseMs = client.describeStream("early").getCursors(0).getLeaseMs();
         job.cancel().get();
-        assertTrue(client.describeStream("early").getCursors(0).hasLeaseMs());
+        while (client.describeStream("early").getCursorsCount() > 0) {
+            Thread.sleep(50);
+        }
+        // As a job that was killed leaves them.
+        var killed = PullRequest.newBuilder().addStreams("early").setConsumer("copy").setLeaseMs(leaseMs);
+        try (var pull = client.pull(killed.build())) {
+            assertTrue(pull.next().getLeaseMs() > 0);
+        }
 
         job = start(catalog(), copy.formatted("copy"));
         awaitRows("late", "1=10", job);
@@ -82,6 +90,9 @@ class CursorStartTest extends SqlTestBase {
         String options = ", 'sink.name' = 'other'";
         String changed = copy.formatted(options) + " /*+ OPTIONS('scan.accept-changed-query' = 'true') */";
         assertFails("would leave only later", () -> start(renamed, changed).getJobExecutionResult().get());
+        String more = "listed /*+ OPTIONS('sink.name' = 'more') */ SELECT -k, n FROM parts";
+        String[] both = {copy.formatted(""), more};
+        assertFails("rows of another sink", () -> start(catalog(), both).getJobExecutionResult().get());
         assertEquals("2=20 3=30", rows("listed"));
     }
 
