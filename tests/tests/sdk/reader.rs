@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::internal::change;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::process::{Command, Stdio};
+use std::task::Poll;
 
 use millrace_client::{
     Batch, PullOptions, Record, Schema, Start, SubscribeOptions, TableEvent, TablePosition,
@@ -263,7 +266,7 @@ fn a_position_of_other_tables_or_another_shard_starts_over() {
 }
 
 #[test]
-fn readers_that_open_beside_replacements_commit_no_empty_table() {
+fn a_reader_commits_no_empty_table_whenever_a_replacement_interrupts_its_opening() {
     with_node(async |node, db| {
         let (schema, other) =
             (&"k int primary key".parse::<Schema>().unwrap(), db.table("u").await.unwrap());
@@ -278,25 +281,28 @@ fn readers_that_open_beside_replacements_commit_no_empty_table() {
             put(&db, &other, "k", "v").await;
         };
         replace().await;
-        let (reading, is_done) = (connect(node).await, std::cell::Cell::new(false));
-        let read = async |name: u32| {
-            let options = Options::new().consumer(name.to_string()).remote(None);
-            let mut reader = reading.read_tables(&["t", "u"], options.clone()).await.unwrap();
-            let resuming = options.resume(next_commit(&mut reader).await.1);
-            while !is_done.get() {
-                let mut reader = reading.read_tables(&["t", "u"], resuming.clone()).await.unwrap();
-                let events = next_commit(&mut reader).await.0;
-                assert!(!events.contains("reset t") || events.contains("t [1]="), "{events}");
+        let options = Options::new().consumer("c").remote(None);
+        let mut first = db.read_tables(&["t", "u"], options.clone()).await.unwrap();
+        let resuming = options.resume(next_commit(&mut first).await.1);
+        put(&db, &other, "k", "later").await;
+        replace().await;
+        for poll_count in 1.. {
+            // With its cursors in place, opening it again commits nothing.
+            drop(db.read_tables(&["t", "u"], resuming.clone()).await.unwrap());
+            let mut opening = pin!(db.read_tables(&["t", "u"], resuming.clone()));
+            let mut polls = 0..poll_count;
+            let interrupted = poll_fn(|cx| match polls.next() {
+                Some(_) => opening.as_mut().poll(cx).map(Some),
+                None => Poll::Ready(None),
+            });
+            if interrupted.await.is_some() {
+                assert!(poll_count > 5, "it has opened in {poll_count} steps");
+                return;
             }
-        };
-        let write = async {
-            for _ in 0..60 {
-                replace().await;
-                tokio::time::sleep(Duration::from_millis(30)).await;
-            }
-            is_done.set(true);
-        };
-        futures_util::future::join(futures_util::future::join_all((0..8).map(read)), write).await;
+            replace().await;
+            let events = next_commit(&mut opening.await.unwrap()).await.0;
+            assert!(events.contains("t [1]="), "after {poll_count} steps: {events}");
+        }
     });
 }
 
