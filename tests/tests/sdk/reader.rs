@@ -267,7 +267,7 @@ fn a_position_of_other_tables_or_another_shard_starts_over() {
 
 #[test]
 fn a_reader_commits_no_empty_table_whenever_a_replacement_interrupts_its_opening() {
-    with_node(async |node, db| {
+    with_node(async |_, db| {
         let (schema, other) =
             (&"k int primary key".parse::<Schema>().unwrap(), db.table("u").await.unwrap());
         let replace = async || {
