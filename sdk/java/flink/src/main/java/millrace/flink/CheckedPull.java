@@ -2,6 +2,7 @@ package millrace.flink;
 
 import static millrace.flink.MillraceOptions.ACCEPT_INCOMPLETE;
 import static millrace.flink.MillraceOptions.ACCEPT_TRIMMED;
+import static millrace.flink.MillraceOptions.CONSUMER;
 import static millrace.flink.MillraceOptions.NEEDS_HISTORY;
 import static millrace.flink.MillraceOptions.REMOVED;
 import static millrace.flink.MillraceOptions.START;
@@ -114,18 +115,17 @@ final class CheckedPull implements AutoCloseable {
         var first = pull.next();
         checkNewJob(first.getAddedList());
         checkRows(first);
-        boolean isNew = cursors != null && request.getConsumer().isEmpty();
-        if (isNew) {
-            var used = cursors.dropLeftOver(first.getAddedList().stream().map(Stream::getName).toList());
-            // The records before such a cursor may be trimmed, and this job would silently lack them.
-            checkState(used.isEmpty(), "scan.consumer (%s) already has a cursor in %s: restore its job, set "
-                    + "scan.start to cursor, or drop the cursor", options.get(MillraceOptions.CONSUMER),
-                    used.isEmpty() ? "" : used.get(0));
+        if (cursors == null || !request.getConsumer().isEmpty()) {
+            checkNotTrimmed(first.getTrimmedStreamsList());
+            return first;
         }
+        var names = first.getAddedList().stream().map(Stream::getName).toList();
+        // The records before another job's cursor may be trimmed, and this one would silently lack them.
+        var used = cursors.dropLeftOver(names).stream().findFirst();
+        checkState(used.isEmpty(), "scan.consumer (%s) already has a cursor in %s: restore its job, set "
+                + "scan.start to cursor, or drop the cursor", options.get(CONSUMER), used.orElse(""));
         checkNotTrimmed(first.getTrimmedStreamsList());
-        if (isNew) {
-            cursors.create(first);
-        }
+        cursors.create(names);
         return first;
     }
 

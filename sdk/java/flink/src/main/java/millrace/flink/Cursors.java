@@ -17,8 +17,6 @@ import millrace.client.Client;
 import millrace.client.MillraceException;
 import millrace.v1.Cursor;
 import millrace.v1.PullRequest;
-import millrace.v1.PullResponse;
-import millrace.v1.Stream;
 import org.apache.flink.runtime.execution.SuppressRestartsException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -55,7 +53,8 @@ final class Cursors {
 
     /**
      * Sinks hold their output until a checkpoint is whole, so a job that starts at the cursors needs its
-     * input. Any other checkpoint only creates the missing cursors, at the split's first version.
+     * input. Any other checkpoint only creates the missing cursors, at the split's first version. A job that
+     * starts at the newest version moves them there.
      */
     private record Target(Position position, long version, boolean advances) {}
 
@@ -96,16 +95,14 @@ final class Cursors {
         return used;
     }
 
-    /** Creates a new job's cursors at the start of its pull, which has this first response. */
-    void create(PullResponse first) {
-        created = first.getAddedList().stream().map(Stream::getName).toList();
+    /** A new job's cursors begin at the oldest records, so that it trims none before its first checkpoint. */
+    void create(List<String> streams) {
+        created = streams;
         try {
             for (var some : split(created)) {
                 var request = PullRequest.newBuilder().setConsumer(consumer).addAllStreams(some);
                 // A new job accepts that earlier streams of these names are gone.
-                request.setSkipDeletedThrough(Long.MAX_VALUE);
-                createLeased(client, first.getPartial() ? request : request.setAfter(first.getVersion()),
-                        FIRST_LEASE);
+                createLeased(client, request.setSkipDeletedThrough(Long.MAX_VALUE), FIRST_LEASE);
             }
         } catch (MillraceException error) {
             refusal = FINAL_CODES.contains(error.code()) ? error : null;
@@ -127,7 +124,7 @@ final class Cursors {
 
     void checkpointTaken(long checkpoint, Position position, long firstVersion) {
         created = List.of();
-        taken.put(checkpoint, new Target(position, firstVersion, false));
+        taken.put(checkpoint, new Target(position, firstVersion, position.request().getNewest()));
         if (taken.size() > CHECKPOINTS_MAX) {
             taken.pollFirstEntry();
         }

@@ -83,6 +83,22 @@ class SourceTest extends ConnectorTestBase {
     }
 
     @Test
+    void aJobAtTheNewestVersionReleasesTheHistoryOnlyWithACheckpoint() throws Exception {
+        long skipped = commit(event("history", null, "old"));
+        try (var reader = reader(List.of(), "streams=history", "scan.consumer=job", "scan.start=newest")) {
+            while (client.describeStream("history").getCursorsCount() == 0) {
+                Thread.sleep(10);
+            }
+            commit(event("history", null, "new"));
+            assertEquals(List.of("new"), nextRecords(reader));
+            assertEquals(0, client.describeStream("history").getCursors(0).getVersion());
+            reader.snapshotState(1);
+            reader.notifyCheckpointComplete(1);
+        }
+        assertTrue(client.describeStream("history").getCursors(0).getVersion() > skipped);
+    }
+
+    @Test
     void aNewJobNeedsConsentToReadATrimmedStream() throws Exception {
         long version = commit(event("short", null, "lost"));
         var state = checkpointAfter(List.of("lost"), List.of(), "streams=short");
