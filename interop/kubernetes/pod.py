@@ -31,7 +31,7 @@ class Pod:
         (self.container,) = self.spec["containers"]
         self.host = f"{RELEASE}-{self.ordinal}.{self.owner['serviceName']}.{NAMESPACE}.svc.cluster.local"
         maps = {name: each["data"] for name, each in by_name(objects, "ConfigMap").items()}
-        (volume,) = self.spec["volumes"]
+        (volume,) = (volume for volume in self.spec["volumes"] if "emptyDir" not in volume)
         self.files: Files = {}
         for source in volume["projected"]["sources"]:
             ((kind, reference),) = source.items()
