@@ -101,6 +101,24 @@ fn a_new_key_deletes_the_old_keys_and_aborts_a_transaction_that_has_them() {
 }
 
 #[test]
+fn a_record_for_a_new_key_is_valid_as_soon_as_the_change_is_acknowledged() {
+    let keys = [("a int primary key, b text", "[1]"), ("a int, b text primary key", r#"["x"]"#)];
+    let (_directory, node, mut wire) = start(&["--columns", keys[0].0]);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        for (columns, key) in keys.iter().cycle().skip(1).take(200) {
+            let records = batch(&[Record::put(*key, r#"{"a":1,"b":"x"}"#)], None);
+            let (old, schema) = (db.table("t").await.unwrap(), columns.parse().unwrap());
+            db.run(async |tx| tx.change_key(&old, &schema).await.map(drop)).await.unwrap();
+            // Producers retry that error.
+            while let Err(code) = wire.produce("t", records.clone()) {
+                assert_eq!(code, Kafka::UnknownTopicOrPartition.code());
+            }
+        }
+    });
+}
+
+#[test]
 fn no_offset_of_a_replaced_table_is_valid_in_the_new_one() {
     let (_directory, node, mut wire) = start(&[]);
     let refused = Err(Kafka::PolicyViolation.code());

@@ -170,7 +170,7 @@ impl Gateway {
             };
             let verbatim = decoded.as_ref().ok().and_then(|(_, verbatim)| *verbatim);
             let mut batch = decoded.map(|(batch, _)| batch);
-            let typed_table =
+            let typed_key =
                 batch.as_mut().ok().and_then(|batch| self.store_keys(topic, index, batch));
             bytes += batch.as_ref().map_or(0, |batch| batch.records.len());
             let is_last = batch.is_err() || bytes >= bytes_max / 8;
@@ -184,8 +184,8 @@ impl Gateway {
                 refusal: None,
                 wire_bytes: data.len(),
                 batch,
-                verbatim: verbatim.filter(|_| typed_table.is_none()),
-                typed_table,
+                verbatim: verbatim.filter(|_| typed_key.is_none()),
+                typed_key,
             });
             if is_last {
                 break;

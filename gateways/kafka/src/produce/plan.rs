@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use common::{GatewayBug, Offset, StreamId, Version};
 
 use super::sequences::Admission;
+use super::validate::TypedKey;
 use super::{Failed, Progress};
 use crate::Gateway;
 use crate::error::{Failure, Kafka, Result, fail};
@@ -28,8 +29,8 @@ pub(super) struct Incoming<'a> {
     pub(super) refusal: Option<Failure>,
     pub(super) wire_bytes: usize,
     pub(super) batch: Result<Batch>,
-    /// The table for which the batch's keys were converted.
-    pub(super) typed_table: Option<StreamId>,
+    /// The one for which the batch's keys were converted.
+    pub(super) typed_key: Option<TypedKey>,
     pub(super) verbatim: Option<Verbatim<'a>>,
 }
 
@@ -126,8 +127,11 @@ impl<'a> Plan<'a> {
             );
         }
         let batch = incoming.batch.as_ref().map_err(Clone::clone)?;
-        if incoming.typed_table != self.state.catalog.key_schema(stream).map(|_| stream) {
-            return fail(Kafka::UnknownTopicOrPartition, "the topic has just been created");
+        if incoming.typed_key != TypedKey::of(self.state, stream) {
+            return fail(
+                Kafka::UnknownTopicOrPartition,
+                "the topic has just been created, or has a new key",
+            );
         }
         if let Some((_, failure)) =
             self.gateway.invalid_records(self.state, (stream, settings), batch).next()

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use common::internal::KeyCodec;
 use common::record::{Op, borrowed_records, records};
+use common::schema::DataType;
 use common::schema::key::is_stored;
 use common::{Code, StreamId, table};
 use kafka_protocol::messages::produce_response::BatchIndexAndErrorMessage;
@@ -19,6 +20,18 @@ use crate::topics::Settings;
 
 /// Invalid records that a response names for one batch.
 const RECORD_ERRORS_MAX: usize = 16;
+
+/// A typed table, and the types of its key.
+#[derive(PartialEq, Eq)]
+pub(super) struct TypedKey(StreamId, Vec<DataType>);
+
+impl TypedKey {
+    pub(super) fn of(state: &State, stream: StreamId) -> Option<Self> {
+        let schema = state.catalog.key_schema(stream)?;
+        let columns = schema.key.iter().filter_map(|name| schema.column(name));
+        Some(Self(stream, columns.map(|of| of.data_type.clone()).collect()))
+    }
+}
 
 impl Gateway {
     /// The index of each record that the partition refuses, with the reason.
@@ -61,13 +74,13 @@ impl Gateway {
         })
     }
 
-    /// Converts the keys of a batch for a typed table, and returns that table.
+    /// Converts the keys of a batch for a typed table, and returns what that has depended on.
     pub(super) fn store_keys(
         &self,
         topic: &str,
         index: i32,
         batch: &mut Batch,
-    ) -> Option<StreamId> {
+    ) -> Option<TypedKey> {
         let state = self.store.state();
         let table = state.partition(topic, index).ok()?.0;
         let codec = Some(state.catalog.codec(table)).filter(|codec| codec.is_typed())?;
@@ -77,7 +90,7 @@ impl Gateway {
             record.encode(&mut converted);
         }
         batch.records = converted.freeze();
-        Some(table)
+        TypedKey::of(&state, table)
     }
 
     /// For a response with INVALID_RECORD.

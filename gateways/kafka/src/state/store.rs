@@ -23,6 +23,8 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a transaction is retried, and how long its outcome is awaited.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A commit that does not fit a schema is built again so often.
+const MISMATCHES_MAX: u32 = 2;
 const BACKOFF_MS_MAX: u64 = 64;
 /// A load starts over if the state's stream is compacted or created meanwhile.
 const LOADS_MAX: u32 = 3;
@@ -165,6 +167,7 @@ impl Store {
     ) -> Result<(T, Option<Committed>)> {
         let deadline = self.runtime.now().plus(COMMIT_TIMEOUT);
         let (mut backoff_ms, mut uses_reserve, mut conflict_count) = (0, false, 0);
+        let mut mismatch_count = 0;
         loop {
             let is_fresh = cached.is_none();
             match cached.take() {
@@ -204,6 +207,12 @@ impl Store {
                 Some(Err(error)) if is_outdated(&error) && self.runtime.now() < deadline => {
                     let assigns_ids = self.session.with(|session, _| session.assigns_ids()).await?;
                     conflict_count = if assigns_ids { conflict_count + 1 } else { 0 };
+                }
+                // The state may lack a table's new schema. The next attempt checks its records against that.
+                Some(Err(error))
+                    if error.code() == Code::SchemaMismatch && mismatch_count < MISMATCHES_MAX =>
+                {
+                    mismatch_count += 1;
                 }
                 Some(Err(error @ Error::Wait(_)))
                     if error.code() == Code::DiskFull && !uses_reserve =>
