@@ -191,11 +191,11 @@ bugs! {
     TrimPagesUnfinished "C03" "A source sends blocks before the last page of its trims." ["I13" "halted"],
     AppendsUndeclared "A02" "A proxy declares no write of a stream's end." ["I31"],
     TtlNotReplaced "A03" "A row keeps its TTL after a put without one." ["I32"],
+    BatchDependent "B03" "A client batches a transaction with one that writes what it read."
+        ["O1" "workload"],
     TombstonesBlind "A04" "A truncated row's tombstone deletes a row that was written meanwhile." ["I43"],
     ReplacementUnnoticed "A05" "A subscription resumes in a replaced table without a reset." ["I42"],
     KeyChangeUnannounced "A06" "A proxy keeps a table's new key from the other proxies." ["I34"],
-    BatchDependent "B03" "A client batches a transaction with one that writes what it read."
-        ["O1" "workload"],
     GroupsIgnored "T03" "Cursors trim records that a Kafka group has not read." ["I38"],
     UnseenTrimmed "T04" "Retention trims a stream that a subscription by prefix has not reached." ["I26"],
     WritesUnnoticed "T05" "A new record does not make retention examine its stream." ["I39"],
