@@ -14,8 +14,6 @@ use crate::{Bytes, Delivered, Record, Result, Schema, Stream, StreamId, Version}
 
 /// The size of an event, which ends with the row that reaches it.
 pub(super) const EVENT_BYTES: usize = 4 << 20;
-/// Of the records that it applies before other tasks get the thread.
-const STEP_BYTES: usize = 256 << 10;
 /// Of a change, with its place in the index.
 const CHANGE_BYTES: usize = 2 * size_of::<RowChange>();
 
@@ -196,15 +194,13 @@ impl Table {
         records.into_iter().try_for_each(|of| self.apply(of.record, Some(&mut rows)).map(drop))
     }
 
-    /// Applies a step's queued records, or until `bytes` reaches an event's size. Returns whether that was
-    /// all.
+    /// Applies queued records until `bytes` reaches an event's size. Returns whether that was all.
     pub(super) fn advance(&mut self, store: &mut Store, bytes: &mut usize) -> Result<bool> {
         if self.backlog.len() == 0 {
             return Ok(true);
         }
         let mut rows = if self.is_stored { Some(store.rows(&self.name)?) } else { None };
-        let end = EVENT_BYTES.min(*bytes + STEP_BYTES);
-        while *bytes < end {
+        while *bytes < EVENT_BYTES {
             let Some(Delivered { record, .. }) = self.backlog.next() else { return Ok(true) };
             // Also those that it skips: pending changes keep the buffers that they share with them.
             *bytes += CHANGE_BYTES + record.key.len() + record.value.len();

@@ -101,9 +101,6 @@ impl Tables {
         }
         if self.all[index].advance(&mut self.store, &mut self.unreported_bytes)? {
             self.busy.pop();
-        } else {
-            // A round trip, because a mere yield would not let the runtime poll its sockets.
-            let _closed = self.db.0.session.with(|_, _| ()).await;
         }
         if self.unreported_bytes >= EVENT_BYTES {
             self.flush();
