@@ -30,11 +30,11 @@ pub(crate) mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, Kind};
 use common::internal::{NewStream, skips_ids};
 use common::message::{CommitOutcome, EpochPlan, Pulled};
 use common::record::decode_records;
-use common::retention::{BULK_CHANGES_MAX, Change, Subject};
+use common::retention::{BULK_CHANGES_MAX, Change, Subject, Value};
 use common::{Code, Cx, Endpoint, InjectedBug, Mark, Note, Refusal, StreamId, Version};
 
 use self::assign::{StreamIds, exclude_lower};
@@ -122,7 +122,8 @@ impl CatalogView {
     fn unknown(&self, transaction: &Transaction) -> Option<StreamId> {
         let cleanups = transaction.changes.iter().filter(|change| is_cleanup(change));
         let cleaned = cleanups.map(|change| change.stream).filter(|id| !self.get().is_deleted(*id));
-        written_streams(transaction).chain(cleaned).find(|id| !self.knows(transaction, *id))
+        let written = written_streams(transaction, self.get());
+        written.chain(cleaned).find(|id| !self.knows(transaction, *id))
     }
 
     pub(crate) fn refusal_of_unknown(&self, stream: StreamId) -> Refusal {
@@ -327,8 +328,12 @@ impl Proxy {
 }
 
 /// The streams that a transaction needs to be live.
-pub(crate) fn written_streams(transaction: &Transaction) -> impl Iterator<Item = StreamId> {
-    let changes = transaction.changes.iter().filter(|change| !is_cleanup(change));
+pub(crate) fn written_streams(
+    transaction: &Transaction,
+    catalog: &Catalog,
+) -> impl Iterator<Item = StreamId> {
+    let changes = transaction.changes.iter();
+    let changes = changes.filter(|of| !is_cleanup(of) && !advances_in_deleted_table(of, catalog));
     let sections = transaction.request.sections.iter().map(|section| section.stream);
     sections.chain(changes.map(|change| change.stream))
 }
@@ -336,6 +341,13 @@ pub(crate) fn written_streams(transaction: &Transaction) -> impl Iterator<Item =
 /// Whether a deleted stream takes the change.
 fn is_cleanup(change: &Change) -> bool {
     change.value.is_none() || change.subject == Subject::Floor
+}
+
+/// A consumer may finish a dropped table. The catalog forgets the kinds of old deleted streams.
+fn advances_in_deleted_table(change: &Change, catalog: &Catalog) -> bool {
+    matches!(change.value, Some(Value::Cursor(_)))
+        && catalog.is_deleted(change.stream)
+        && catalog.deleted_kind(change.stream).is_none_or(|kind| kind == Kind::Table)
 }
 
 /// The streams that a transaction creates or deletes, and its retention changes.

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::Entry;
+use common::catalog::{Catalog, Entry, Kind};
 use common::internal::Deletions;
 use common::message::CommitOutcome;
 use common::{Code, Cx, LogBug, Mark, Refusal, StreamId, Version};
@@ -81,10 +81,13 @@ impl Proxy {
         }
         // A transaction that replaces a table has copied only the rows from before it.
         let mut deleted = BTreeSet::new();
+        let dropped = dropped_tables(transactions, self.catalog.get());
         for transaction in core::mem::take(transactions) {
-            let refusal = written_streams(&transaction).find_map(|id| {
-                self.deletion_refusal(cx, id)
-                    .or_else(|| deleted.contains(&id).then(|| being_deleted(id)))
+            let written = Vec::from_iter(written_streams(&transaction, self.catalog.get()));
+            let refusal = written.into_iter().find_map(|id| {
+                let is_overtaken = deleted.contains(&id)
+                    || (dropped.contains(&id) && transaction.definitions.is_empty());
+                self.deletion_refusal(cx, id).or_else(|| is_overtaken.then(|| being_deleted(id)))
             });
             let is_outdated = transaction.checked_at < self.deletions.latest;
             let refusal = refusal.or_else(|| {
@@ -113,6 +116,14 @@ impl Proxy {
         self.catalog.follower.hurry(cx, Some(version));
         Some(being_deleted(stream))
     }
+}
+
+/// The tables that a batch deletes. They take no earlier write of that batch either, because their consumers
+/// stop before its version (I42). A deletion in a lane keeps its order.
+fn dropped_tables(transactions: &[Transaction], catalog: &Catalog) -> BTreeSet<StreamId> {
+    let unordered = transactions.iter().filter(|of| of.request.lane.is_none());
+    let deletions = unordered.flat_map(|of| &of.definitions).filter(|of| of.is_deletion());
+    deletions.map(|of| of.stream).filter(|id| catalog.kind(*id) == Some(Kind::Table)).collect()
 }
 
 fn being_deleted(stream: StreamId) -> Refusal {

@@ -18,7 +18,7 @@ use client::Enforced;
 use client::handle::SessionHandle;
 use client::internal::{Response, take_ledger_changes, unseen_streams};
 use client::session::Session;
-use common::internal::LedgerReplica;
+use common::internal::{LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
 use common::retention::{CURSORS_MAX, Expiry};
 use common::{LogBug, NodeId, StreamId, Time, Version, WallTime};
 use futures_util::future::LocalBoxFuture;
@@ -146,7 +146,7 @@ impl Enforcer<'_> {
         let cx = self.cx;
         let selected = self.due.select(cx, committed, &cx.host.ages()).await?;
         self.report.streams_examined += selected.examined_count as u64;
-        let passed = groups::passed(cx, &selected.by_cursors).await;
+        let passed = groups::passed(cx, &live(cx, selected.by_cursors).await?).await;
         let mut due = selected.streams;
         let unseen = unseen_streams(cx.session, &due).await?;
         due.retain(|id| !unseen.contains_key(id) || cx.has_bug(LogBug::UnseenTrimmed));
@@ -166,7 +166,7 @@ impl Enforcer<'_> {
         }
         result = passed.and(result);
         result = snapshot_cursors::drop_expired(cx, &mut self.expired).await.and(result);
-        // Before tidying, which cannot rewrite the cursors and policies of deleted streams.
+        // Before tidying, which cannot rewrite every entry of a deleted stream.
         result = self.purge.pass(cx).await.and(result);
         result = tidy(cx.session).await.and(result);
         let unseen = unseen.into_iter().flat_map(|(stream, consumers)| {
@@ -263,6 +263,17 @@ impl Enforcer<'_> {
         lagging.truncate(NAMED_MAX);
         self.report.lagging = lagging;
     }
+}
+
+/// Cursors do not trim a dropped table, which a subscription by prefix may need without one.
+async fn live(cx: Context<'_>, streams: Vec<StreamId>) -> Result<Vec<StreamId>> {
+    let mut live = Vec::new();
+    for some in streams.chunks(LOOKUP_STREAMS_MAX / 4) {
+        let catalog =
+            cx.session.look_up(some.iter().copied().map(Selector::Deleted).collect()).await?;
+        live.extend(some.iter().filter(|id| !catalog.is_deleted(**id)));
+    }
+    Ok(live)
 }
 
 async fn tidy(session: &SessionHandle) -> Result<()> {

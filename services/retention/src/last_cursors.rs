@@ -8,6 +8,7 @@ use anyhow::Result;
 use client::internal::{Precondition, last_cursors_catalog};
 use common::catalog::{Catalog, DELETIONS_MAX, Kind, LastCursor};
 use common::internal::{Feature, LOOKUP_STREAMS_MAX, LedgerReplica, Selector};
+use common::retention::Retention;
 use common::transaction::cursor_key;
 use common::{StreamId, Version};
 use futures_util::future::join_all;
@@ -17,11 +18,11 @@ use crate::context::Context;
 /// One lookup returns them all, with their summaries.
 const RECORDED_MAX: usize = LOOKUP_STREAMS_MAX / 2;
 
-/// Records each cursor on `deleted` that has unread records. For a consumer without a main cursor, it also
+/// Records each cursor of `purged` that has unread records. For a consumer without a main cursor, it also
 /// records one for a position at which that has no live cursor. A consumer that lists a table may keep its
 /// rows, so that cursor is always recorded (I42).
-pub(crate) async fn record(cx: Context<'_>, deleted: &BTreeSet<StreamId>) -> Result<()> {
-    let deleted = deleted.clone();
+pub(crate) async fn record(cx: Context<'_>, purged: &BTreeMap<StreamId, Retention>) -> Result<()> {
+    let deleted = BTreeSet::from_iter(purged.keys().copied());
     let select = move |ledger: &LedgerReplica| {
         let cursors =
             || deleted.iter().flat_map(|id| ledger.consumers_of(*id).map(|name| (*id, name)));
@@ -37,7 +38,10 @@ pub(crate) async fn record(cx: Context<'_>, deleted: &BTreeSet<StreamId>) -> Res
     let live = live.flat_map(|(_, retention)| &retention.cursors);
     let mut positions =
         BTreeSet::from_iter(live.map(|(name, cursor)| (name.as_str(), cursor.through)));
-    let remaining = catalog.remaining_cursors(&ledger);
+    let mut remaining = catalog.remaining_cursors(&ledger);
+    remaining.retain(|(name, of)| {
+        purged.get(&of.stream).is_some_and(|of| of.cursors.contains_key(*name))
+    });
     let mut recorded = BTreeSet::from_iter(remaining.iter().map(|(name, _)| *name));
     recorded.retain(|name| catalog.recorded_cursors(name).next().is_some());
     let existing = catalog.last_cursor_streams();

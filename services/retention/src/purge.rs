@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 
 use crate::context::{Context, IN_FLIGHT};
 use crate::deletions::{Deletions, Unpurged};
-use crate::dropped::{self, Waiting};
+use crate::dropped::{self, Readers, Waiting};
 use crate::last_cursors;
 
 /// Orphans per commit; small enough for a low `transaction_bytes_max`.
@@ -40,11 +40,26 @@ impl Purge {
         if self.due.streams.is_empty() {
             return result;
         }
-        let streams = self.due.streams.clone();
-        let mut due = Vec::from_iter(streams.iter().copied());
+        let mut due = Vec::from_iter(self.due.streams.iter().copied());
+        let Readers { by_prefix, by_cursor } =
+            dropped::readers(cx, &self.due.dropped).await.unwrap_or_else(|error| {
+                due.retain(|stream| !self.due.dropped.contains_key(stream));
+                result = Err(error);
+                Readers::default()
+            });
+        let reading =
+            BTreeSet::from_iter(by_cursor.iter().map(|of| (of.stream, of.consumer.clone())));
+        self.waiting.extend(by_prefix.into_iter().chain(by_cursor));
+        let kept = BTreeSet::from_iter(self.waiting.iter().map(|of| of.stream));
+        // It has only the cursors that must go.
+        let streams = due.clone();
         let select = move |ledger: &LedgerReplica| {
             let known = streams.into_iter().filter(|id| ledger.contains(*id));
-            BTreeMap::from_iter(known.map(|id| (id, ledger.stored(id))))
+            let mut entries = BTreeMap::from_iter(known.map(|id| (id, ledger.stored(id))));
+            for (stream, consumer) in &reading {
+                entries.entry(*stream).and_modify(|of| _ = of.cursors.remove(consumer));
+            }
+            entries
         };
         let (_, ledger) = cx.session.ledger(select).await?;
         let has_cursors =
@@ -54,7 +69,7 @@ impl Purge {
         };
         if due.iter().any(has_cursors)
             && !cx.has_bug(LogBug::LossUnrecorded)
-            && let Err(error) = last_cursors::record(cx, &self.due.streams).await
+            && let Err(error) = last_cursors::record(cx, &ledger).await
         {
             due.retain(|stream| !has_cursors(stream));
             result = Err(error);
@@ -70,9 +85,6 @@ impl Purge {
             for state in states.extract_if(.., is_purged) {
                 self.due.remove(state.stream);
             }
-            let waiting = dropped::waiting(cx, &states, &self.due.dropped).await?;
-            let kept = BTreeSet::from_iter(waiting.iter().map(|of| of.stream));
-            self.waiting.extend(waiting);
             states.retain(|of| !kept.contains(&of.stream) || has_entries(&of.stream));
             for states in states.chunks(IN_FLIGHT) {
                 let start = async |state: &StreamState| {
@@ -101,7 +113,7 @@ async fn delete_orphans(cx: Context<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The cursors go even if the records are kept, because no checkpoint or compaction can rewrite them.
+/// The policy goes even if the records are kept, because a compaction of the ledger cannot rewrite it.
 async fn purge(
     cx: Context<'_>,
     state: StreamState,

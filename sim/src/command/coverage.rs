@@ -91,11 +91,12 @@ const OPERATIONS_COUNTS: [&str; 10] = [
     "operations.joined_leader_lost",
     "operations.lost_while_impaired",
 ];
-const RETENTION_COUNTS: [&str; 10] = [
+const RETENTION_COUNTS: [&str; 11] = [
     "retention.abandoned",
     "retention.age",
     "retention.audit",
     "retention.cursor",
+    "retention.dropped_table_listed",
     "retention.dropped_table_read",
     "retention.group",
     "retention.lease",

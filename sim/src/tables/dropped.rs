@@ -1,16 +1,22 @@
-//! Tables that are dropped beside a subscription by prefix, which must get all their records (I38).
+//! Tables that are dropped beside two consumers, which must get all their records (I38). One has a prefix, and
+//! the other lists the table.
 //!
 //! Each transaction writes the table and a stream, so a version has as many records of one as of the other.
 
 use common::catalog::PREFIX_STREAMS;
+use common::internal::Selector;
 use common::retention::Expiry;
-use millrace_client::{Code, Database, Error, Result, Stream, SubscribeOptions, Version};
+use millrace_client::{
+    Code, Database, Error, Offset, Result, Start, Stream, StreamId, SubscribeOptions, Version,
+};
 
 use super::Application;
 
 /// The catalog is never trimmed, and simulated disks are small.
 const DROPS_MAX: usize = 3;
 const CONSUMER: &str = "audit";
+/// With a lease, a consumer never counts as abandoned.
+const LEASE_MS: u64 = u32::MAX as u64;
 
 impl Application {
     pub(super) async fn write_or_drop_table(&self, db: &Database) -> Result<()> {
@@ -25,6 +31,11 @@ impl Application {
         let log = self.log_of_dropped(db).await?;
         let table = db.table(&format!("{prefix}table")).await?;
         let change = async {
+            let options = SubscribeOptions::new().lease_of_new_cursors(LEASE_MS, Expiry::Hold);
+            if db.offsets(table.stream()).await?.end == Offset::ZERO {
+                db.subscribe_with(&lister_of(table.stream().id()), &[table.stream()], options)
+                    .await?;
+            }
             db.run(async |tx| tx.put(&table, "key", "row").and(tx.append(&log, "event"))).await?;
             if self.below(3) == 0 {
                 db.run(async |tx| tx.delete_table(&table).await).await?;
@@ -42,6 +53,10 @@ impl Application {
     pub(super) async fn audit_dropped_tables(&self, db: &Database) -> Result<()> {
         let version = db.latest_version().await?;
         self.pause(100).await;
+        // Either may be the last to hold a table.
+        if self.below(2) == 0 {
+            self.finish_dropped_tables(db).await?;
+        }
         self.audit_through(db, version).await
     }
 
@@ -50,6 +65,7 @@ impl Application {
         let version = db.latest_version().await?;
         let dropped = db.deleted_with_prefix(&self.prefix_of_dropped()).await?;
         self.audit_through(db, version).await?;
+        self.finish_dropped_tables(db).await?;
         let ids = Vec::from_iter(dropped.into_iter().map(|(_, id)| id));
         let states = self.session.describe_at(ids, version).await?;
         match states.iter().find(|of| of.first_offset < of.next_offset) {
@@ -63,11 +79,10 @@ impl Application {
 
     async fn audit_through(&self, db: &Database, version: Version) -> Result<()> {
         let log = self.log_of_dropped(db).await?;
-        // With a lease, it never counts as abandoned.
         let options = SubscribeOptions::new()
             .prefix(self.prefix_of_dropped())
             .continue_after_deletions()
-            .lease_of_new_cursors(u32::MAX.into(), Expiry::Hold)
+            .lease_of_new_cursors(LEASE_MS, Expiry::Hold)
             .watermarks(self.ticks(20));
         let audit = async {
             let opened = db.latest_version().await?;
@@ -84,10 +99,29 @@ impl Application {
             }
             Result::<()>::Ok(())
         };
-        audit.await.inspect_err(|error| {
-            let is_loss = [Code::UnknownStream, Code::Trimmed].contains(&error.code());
-            assert!(!is_loss, "I38: a dropped table is not readable: {error}");
-        })
+        audit.await.inspect_err(assert_no_loss)
+    }
+
+    /// Reads each dropped table from its consumer's cursor, and checkpoints one batch at a time.
+    async fn finish_dropped_tables(&self, db: &Database) -> Result<()> {
+        for (_, id) in db.deleted_with_prefix(&self.prefix_of_dropped()).await? {
+            let consumer = lister_of(id);
+            let end = self.session.describe_at(vec![id], db.latest_version().await?).await?[0];
+            let Some(table) = db.dropped_tables(&consumer).await?.pop() else {
+                let catalog = self.session.look_up(vec![Selector::recorded_cursors()]).await?;
+                let lost =
+                    catalog.recorded_cursors(&consumer).find(|of| of.checkpoint < end.last_version);
+                assert!(lost.is_none(), "I38: a dropped table was purged at {lost:?}: {end:?}");
+                continue;
+            };
+            let mut subscription = db.subscribe(&consumer, &[&table], Start::Oldest).await?;
+            while subscription.position() < end.last_version {
+                let batch = subscription.next_batch().await.inspect_err(assert_no_loss)?;
+                subscription.checkpoint(batch.version).await?;
+                self.count("retention.dropped_table_listed");
+            }
+        }
+        Ok(())
     }
 
     async fn log_of_dropped(&self, db: &Database) -> Result<Stream> {
@@ -97,4 +131,13 @@ impl Application {
     fn prefix_of_dropped(&self) -> String {
         format!("dropped.{}.", self.node)
     }
+}
+
+fn lister_of(table: StreamId) -> String {
+    format!("lister-of-{table}")
+}
+
+fn assert_no_loss(error: &Error) {
+    let is_loss = [Code::UnknownStream, Code::Trimmed].contains(&error.code());
+    assert!(!is_loss, "I38: a dropped table is not readable: {error}");
 }
