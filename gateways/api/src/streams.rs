@@ -185,7 +185,10 @@ impl Gateway {
             return Err(malformed("streams is empty"));
         }
         names.iter().try_for_each(|name| caller.require_cursor(consumer, name))?;
-        self.db.find_readable(names).await
+        match prefix {
+            Some(_) => self.db.find_readable(names).await,
+            None => self.db.find_for_consumer(consumer, names, Version::ZERO).await,
+        }
     }
 }
 

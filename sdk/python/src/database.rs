@@ -117,6 +117,12 @@ impl Database {
         })
     }
 
+    fn dropped_tables(&self, consumer: String) -> Result<Call> {
+        self.0.call(|db| async move {
+            Ok(Vec::from_iter(db.dropped_tables(&consumer).await?.into_iter().map(Stream)))
+        })
+    }
+
     fn attempts(&self, options: Options) -> Result<Attempts> {
         Attempts::new(&self.0, sdk::Database::attempts, options)
     }

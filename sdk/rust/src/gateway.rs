@@ -63,6 +63,14 @@ impl Database {
         .await
     }
 
+    /// The live stream of this id, which may be internal.
+    pub async fn find_id(&self, id: StreamId) -> Result<Stream> {
+        let catalog = self.look_up(vec![Selector::Id(id)]).await?;
+        let unknown = || Error::new(Code::UnknownStream, format!("stream {id} does not exist"));
+        let (name, kind) = catalog.name(id).zip(catalog.kind(id)).ok_or_else(unknown)?;
+        Ok(Stream::new(self, id, name, kind).with_schema_in(&catalog))
+    }
+
     async fn find_with_internal(
         &self,
         names: &[String],

@@ -25,6 +25,8 @@ pub struct Stream {
     pub(crate) schema: Option<Arc<Schema>>,
     /// Whether a deleted stream may have had its name.
     pub(crate) may_be_successor: bool,
+    /// The version of the deletion, for one of [`Database::dropped_tables`].
+    pub(crate) dropped_at: Option<Version>,
     database: Weak<Shared>,
 }
 
@@ -89,9 +91,24 @@ impl Stream {
         self.schema.as_deref()
     }
 
+    /// A handle through which a typed table's records have their stored keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_stored_keys(self) -> Self {
+        Self { schema: None, ..self }
+    }
+
     pub(crate) fn new(db: &Database, id: StreamId, name: &str, kind: Kind) -> Self {
         let database = Arc::downgrade(&db.0);
-        Self { id, name: name.into(), kind, schema: None, may_be_successor: true, database }
+        Self {
+            id,
+            name: name.into(),
+            kind,
+            schema: None,
+            may_be_successor: true,
+            dropped_at: None,
+            database,
+        }
     }
 
     pub(crate) fn with_schema_in(self, catalog: &Catalog) -> Self {

@@ -217,6 +217,7 @@ class Database(_Runner, _Closing):
     pull = _then(_method(aio.Database.pull), Pull)
     subscribe = _then(_method(aio.Database.subscribe), Subscription)
     read_tables = _then(_method(aio.Database.read_tables), TableReader)
+    dropped_tables = _method(aio.Database.dropped_tables)
     unsubscribe = _method(aio.Database.unsubscribe)
     mark_applied = _method(aio.Database.mark_applied)
     wait_applied = _method(aio.Database.wait_applied)

@@ -6,6 +6,7 @@
 
 mod change;
 mod remote;
+mod single;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -248,15 +249,17 @@ impl Cursors {
     }
 
     pub(super) fn remove(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let gone = Target {
-                through: Version::ZERO,
-                snapshot: None,
-                is_after_trim: false,
-                write: Write::Drop,
-            };
-            self.change(&self.all(), |_, _| Ok(gone)).await.map(drop)
-        })
+        Box::pin(async move { self.remove_of(&self.all()).await })
+    }
+
+    async fn remove_of(&self, streams: &[StreamId]) -> Result<()> {
+        let gone = Target {
+            through: Version::ZERO,
+            snapshot: None,
+            is_after_trim: false,
+            write: Write::Drop,
+        };
+        self.change(streams, |_, _| Ok(gone)).await.map(drop)
     }
 
     pub(super) async fn stored(&self) -> Result<BTreeMap<StreamId, Stored>> {

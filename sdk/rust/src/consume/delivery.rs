@@ -32,6 +32,8 @@ pub(super) struct Delivery {
     past_changes: BTreeSet<(Version, PastChange)>,
     /// Those among its streams.
     tables: BTreeSet<StreamId>,
+    /// The earliest deletion of a table that was [dropped](crate::Database::dropped_tables) at the start.
+    dropped: Option<(Version, StreamId)>,
     hold: Option<Hold>,
     /// The rest of one pull.
     pulled: VecDeque<Batch>,
@@ -73,6 +75,7 @@ impl Delivery {
             resets: BTreeSet::new(),
             past_changes: BTreeSet::new(),
             tables,
+            dropped: streams.iter().filter_map(|of| Some((of.dropped_at?, of.id))).min(),
             hold,
             pulled: VecDeque::new(),
             last: (after, WallTime(0)),
@@ -87,6 +90,11 @@ impl Delivery {
 
     pub(super) fn with_past_changes(self, past_changes: BTreeSet<(Version, PastChange)>) -> Self {
         Self { past_changes, ..self }
+    }
+
+    /// The first version may have records before `first_offset`, which it leaves out.
+    pub(super) fn with_filter(self, filter: Filter, first_offset: Offset) -> Self {
+        Self { follower: self.follower.with_filter(filter, first_offset), ..self }
     }
 
     /// A prefix comes with the streams that are listed beside it.
@@ -116,11 +124,8 @@ impl Delivery {
     /// Each of its batches has records or changes an annotation.
     pub(super) fn into_pull(
         mut self,
-        filter: Filter,
-        first_offset: Offset,
         end: Option<Version>,
     ) -> impl Stream<Item = Result<Batch>> + use<> {
-        self.follower = self.follower.with_filter(filter, first_offset);
         self.end = end;
         stream::try_unfold(Box::new(self), move |mut delivery| async move {
             while end.is_none_or(|end| delivery.last.0 < end) {
@@ -241,7 +246,11 @@ impl Delivery {
 
     /// Queues the batches up to the first one that creates a stream that is not read yet. That version is
     /// pulled again once the stream has a cursor, so no checkpoint passes a stream without one.
-    async fn accept(&mut self, batches: Vec<Batch>) -> Result<()> {
+    async fn accept(&mut self, mut batches: Vec<Batch>) -> Result<()> {
+        if let Some((version, table)) = self.dropped.filter(|of| of.0 <= self.follower.through) {
+            batches.retain(|batch| batch.version < version);
+            self.fail_at_deletion(table, version);
+        }
         if !self.follower.reads(StreamId::CATALOG) {
             self.pulled = batches.into();
             return Ok(());

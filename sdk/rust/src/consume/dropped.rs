@@ -1,17 +1,21 @@
-//! The tables that were dropped while a subscription by prefix was stopped, and whose records it still gets.
+//! The tables that were dropped while a consumer was stopped, and whose records it still gets.
 //!
-//! They have no cursors: the purge keeps their records until the subscription's position has passed them.
-//! The subscription reports each deletion at its version, as it would have while running.
+//! A subscription by prefix has no cursors on them: the purge keeps their records until its position has
+//! passed them. Any other consumer keeps its cursor, and lists the table. Both meet each deletion at its
+//! version, as they would have while running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::internal::{cursors_in_deleted_tables, last_cursors_catalog};
 use common::catalog::{Entry, Kind};
-use common::internal::is_dropped;
+use common::internal::{LedgerReplica, LedgerScope, is_dropped};
+use common::retention::Retention;
 
 use super::annotations::Annotations;
+use super::cursors::Cursors;
 use super::follower::Starts;
 use crate::stream::Deleted;
-use crate::{Database, Result, Stream, StreamId, Version};
+use crate::{Code, Database, Result, Stream, StreamId, Version};
 
 #[derive(Default)]
 pub(super) struct Dropped {
@@ -42,6 +46,91 @@ pub(super) enum PastChange {
     Deleted(StreamId),
     /// The next stream with a dropped table's name. It may be reported before its creation.
     Created(StreamId, String),
+}
+
+impl Database {
+    /// The [dropped](crate::Transaction::delete_table) tables in which a consumer has unread records. A
+    /// subscription that lists one gets them, and then fails with [`Code::UnknownStream`] at the deletion.
+    pub async fn dropped_tables(&self, consumer: &str) -> Result<Vec<Stream>> {
+        self.dropped_tables_after(consumer, Version::ZERO).await
+    }
+
+    /// Finds the streams that a consumer resumes after a version. A dropped table stands for its name, unless
+    /// the consumer has begun the next one.
+    #[doc(hidden)]
+    pub async fn find_for_consumer(
+        &self,
+        consumer: &str,
+        names: &[String],
+        after: Version,
+    ) -> Result<Vec<Stream>> {
+        let mut begun = BTreeSet::new();
+        match self.find_readable(names).await {
+            Ok(live) => {
+                let successors = live.iter().filter(|of| of.is_table() && of.may_be_successor);
+                let successors = Vec::from_iter(successors.map(Stream::id));
+                if successors.is_empty() {
+                    return Ok(live);
+                }
+                let stored = Cursors::new(self, consumer, successors.into_iter())?.stored().await?;
+                let is_begun =
+                    |of: &&Stream| stored.get(&of.id).is_none_or(|of| of.position.is_some());
+                if live.iter().all(|of| is_begun(&of)) {
+                    return Ok(live);
+                }
+                begun.extend(live.iter().filter(is_begun).map(|of| of.name.clone()));
+            }
+            Err(error) if error.code() == Code::UnknownStream => {}
+            Err(error) => return Err(error),
+        }
+        let mut dropped = self.dropped_tables_after(consumer, after).await?;
+        dropped.retain(|table| !begun.contains(&table.name));
+        let mut by_name = BTreeMap::from_iter(dropped.into_iter().map(|of| (of.name.clone(), of)));
+        let others = names.iter().filter(|name| !by_name.contains_key(name.as_str()));
+        let live = self.find_readable(&Vec::from_iter(others.cloned())).await?;
+        by_name.extend(live.into_iter().map(|of| (of.name.clone(), of)));
+        Ok(names.iter().map(|name| by_name[name.as_str()].clone()).collect())
+    }
+
+    /// The dropped tables that have records after one of these cursors, and after a version.
+    #[doc(hidden)]
+    pub async fn dropped_among(
+        &self,
+        ledger: &[(StreamId, Retention)],
+        after: Version,
+    ) -> Result<Vec<Stream>> {
+        let catalog = self.retrying(|| last_cursors_catalog(&self.0.session, ledger)).await?;
+        let mut starts = Starts::new();
+        for (id, _, cursor) in cursors_in_deleted_tables(&catalog, ledger) {
+            let lowest = starts.entry(id).or_insert(Version::MAX);
+            *lowest = cursor.through.max(after).min(*lowest);
+        }
+        if starts.is_empty() {
+            return Ok(Vec::new());
+        }
+        let ids = Vec::from_iter(starts.keys().copied());
+        let states = self.describe_all(&ids, self.latest_version().await?).await?;
+        let unread = states.iter().filter(|of| of.last_version > starts[&of.stream]);
+        let candidate = |id| Candidate { start: starts[&id], deleted_after: Version::ZERO };
+        let candidates = unread.map(|of| (of.stream, candidate(of.stream))).collect();
+        let deleted = ids.iter().filter_map(|id| Some((*id, Deleted::find(&catalog, *id)?)));
+        let dropped = Box::pin(Dropped::find(self, candidates, &deleted.collect())).await?;
+        let tables =
+            dropped.tables.into_values().map(|DroppedTable { mut stream, deletion, .. }| {
+                stream.dropped_at = Some(deletion);
+                stream.may_be_successor = false;
+                stream
+            });
+        Ok(tables.collect())
+    }
+
+    async fn dropped_tables_after(&self, consumer: &str, after: Version) -> Result<Vec<Stream>> {
+        let name = consumer.to_owned();
+        let select = move |ledger: &LedgerReplica| ledger.positions([&*name], &BTreeSet::new());
+        let read = || self.0.session.ledger_of(LedgerScope::consumer(consumer), select.clone());
+        let (_, ledger) = self.retrying(read).await?;
+        self.dropped_among(&ledger, after).await
+    }
 }
 
 impl Dropped {

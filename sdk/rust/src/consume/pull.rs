@@ -87,11 +87,8 @@ impl Database {
             positions.starts.insert(StreamId::CATALOG, latest);
         }
         let batches = Delivery::new(cursors, streams, positions, annotations, (after, end))
-            .into_pull(
-                options.filter,
-                options.offset.unwrap_or_default(),
-                (!options.follows).then_some(end),
-            );
+            .with_filter(options.filter, options.offset.unwrap_or_default())
+            .into_pull((!options.follows).then_some(end));
         Ok(Pull::of(batches, trimmed_streams))
     }
 

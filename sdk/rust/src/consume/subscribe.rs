@@ -22,7 +22,7 @@ use super::prefix::{self, Progress};
 use super::reset::{OnReset, Reset, Resumer};
 use super::rewind::rewind_tables;
 use super::{OnDeletion, Pull, Start, Subscription};
-use crate::{Code, Database, Error, Result, Schema, Stream, StreamId, Version};
+use crate::{Code, Database, Error, Filter, Offset, Result, Schema, Stream, StreamId, Version};
 
 /// Each watermark costs a read version and a pull.
 const WATERMARK_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -45,6 +45,7 @@ pub struct SubscribeOptions {
     refusal_of_new: Option<Refusal>,
     new_lease: Lease,
     ends_leases: bool,
+    filter: Filter,
 }
 
 /// Who opens a subscription. That decides what a start after a version does to the cursors.
@@ -171,10 +172,14 @@ impl Database {
         }
         let mut all = Vec::from_iter(streams.iter().copied().chain(&matching));
         let required = if on_deletion == OnDeletion::Continue { streams } else { &all };
+        let (unfinished, required): (Vec<&Stream>, Vec<_>) =
+            required.iter().partition(|of| of.dropped_at.is_some());
+        unfinished.iter().try_for_each(|table| table.id_in(self).map(drop))?;
         let latest = match listed_at {
             // Only a subscription without a prefix uses it.
             Some(_) if required.is_empty() => Version::ZERO,
-            _ => resolve(self, required, Start::After(given)).await?.latest,
+            None if required.is_empty() && !all.is_empty() => self.latest_at_least(given).await?,
+            _ => resolve(self, &required, Start::After(given)).await?.latest,
         };
         let ids = all.iter().map(|stream| stream.id);
         let listed = BTreeSet::from_iter(streams.iter().map(|stream| stream.id));
@@ -289,6 +294,7 @@ impl Database {
         let batches =
             Delivery::new(cursors.clone(), &all, positions, annotations, (after, end_of_scan))
                 .with_past_changes(past_changes)
+                .with_filter(options.filter, Offset::ZERO)
                 .into_subscription(checkpoint, reset.deletions.clone(), prefix, options.watermarks);
         all.retain(|stream| !successors.contains(&stream.id));
         let streams =
@@ -382,6 +388,12 @@ impl SubscribeOptions {
     #[doc(hidden)]
     pub fn lease_of_new_cursors(self, ms: u64, expiry: Expiry) -> Self {
         Self { new_lease: Lease { ms, expiry }, ..self }
+    }
+
+    /// Delivers only the records that match.
+    #[doc(hidden)]
+    pub fn filter(self, filter: Filter) -> Self {
+        Self { filter, ..self }
     }
 
     /// Removes the leases that would drop its cursors.

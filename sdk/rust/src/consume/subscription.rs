@@ -90,17 +90,6 @@ impl Database {
         self.cursors(consumer, streams)?.remove_prefix(prefix).await
     }
 
-    /// The stream of a consumer's second cursor, while it is in the snapshot of `stream`.
-    #[doc(hidden)]
-    pub async fn snapshot_cursor(
-        &self,
-        consumer: &str,
-        stream: StreamId,
-    ) -> Result<Option<StreamId>> {
-        let stored = Cursors::new(self, consumer, [stream].into_iter())?.stored().await?;
-        Ok(stored[&stream].snapshot.map(|of| of.position.0))
-    }
-
     /// Removes a consumer's or a service's cursors, so that they no longer retain records. With its last one
     /// under a prefix, the consumer also loses its position there.
     pub async fn unsubscribe(&self, consumer: &str, streams: &[&Stream]) -> Result<()> {

@@ -34,7 +34,7 @@ impl Transaction {
     }
 
     /// Deletes a table with the commit. Unlike [`Database::delete`](crate::Database::delete), it keeps the
-    /// records until each subscription by prefix has read them. Fails with [`Code::SchemaMismatch`] if the
+    /// records until each consumer has read them. Fails with [`Code::SchemaMismatch`] if the
     /// table's schema has changed since it was opened.
     pub async fn delete_table(&self, table: &Table) -> Result<()> {
         let id = self.id_of(table)?;

@@ -250,6 +250,10 @@ class Database(Runner, Closing):
         """The streams whose names start with `prefix`, those of tables included."""
         return await wait(self._handle.streams_with_prefix(prefix))
 
+    async def dropped_tables(self, consumer: str) -> list[Stream]:
+        """The dropped tables in which a consumer has unread records. Subscribe to them to get those."""
+        return await wait(self._handle.dropped_tables(consumer))
+
     async def unsubscribe(self, consumer: str, streams: Streams) -> None:
         """Removes the cursors of a consumer or a service, so that they retain no records."""
         await wait(self._handle.unsubscribe(consumer, stream_list(streams)))

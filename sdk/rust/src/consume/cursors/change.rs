@@ -39,7 +39,7 @@ pub(in crate::consume) struct Stored {
     pub(super) main_position: Option<Version>,
     pub(in crate::consume) floor: Version,
     cursor: Option<Cursor>,
-    inherited: Option<Cursor>,
+    pub(super) inherited: Option<Cursor>,
     /// Of all consumers.
     pub(in crate::consume) cursor_count: usize,
 }
