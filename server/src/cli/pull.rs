@@ -5,7 +5,7 @@ mod by_offset;
 mod interrupt;
 mod pipe;
 mod reverse;
-mod snapshots;
+mod subscribed;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +26,12 @@ use millrace_client::gateway::{incomplete_topic_warning, incomplete_topics};
 use serde_json::json;
 
 use self::by_offset::Start;
-use self::interrupt::Interrupt;
 use self::pipe::Pipe;
 use super::confirm::Confirmation;
 use super::connect::{ConnectArgs, block_on, find_stream};
 use super::exit::{Exit, Failure};
 use super::output::Output;
-use super::retention::{PullCursor, preview, snapshot_cursor};
-use super::{is_broken_pipe, loss, record_json};
+use super::{is_broken_pipe, record_json};
 use crate::host::wall;
 
 /// Prints records by version.
@@ -146,6 +144,10 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
         if args.reverse {
             return reverse::print(client, args, output).await.map(|()| Exit::Done);
         }
+        if let Some(consumer) = &args.cursor {
+            let printed = subscribed::print_from_cursor(client, args, consumer, output);
+            return printed.await.map(|()| Exit::Done);
+        }
         let (names, mut until, shortage) = match look_up(&client, args).await {
             Ok((names, until)) => (names, until, None),
             Err(error) if below_minimum::is_cause_of(&error) => {
@@ -156,62 +158,34 @@ pub(crate) fn run(args: &PullArgs, output: Output) -> Result<Exit> {
         };
         let streams: Vec<StreamId> = names.keys().copied().collect();
         let by_offset = args.offset.map(Start::At).or(args.last.map(Start::Last));
-        let typed =
-            if shortage.is_none() { typed_tables(&client, &names).await? } else { BTreeMap::new() };
-        let pipe = Pipe::of_stdout().filter(|_| args.cursor.is_some());
-        let mut printer = Printer {
-            args,
-            output,
-            client: client.clone(),
-            names: &names,
-            typed,
-            cursor: None,
-            pipe,
-            first_offset: Offset::ZERO,
-            count: 0,
-        };
-        let starts = match (&args.cursor, args.from, &streams[..]) {
+        let mut printer = Printer::new(client.clone(), args, &names, output);
+        if shortage.is_none() {
+            printer.typed = typed_tables(&client, &names).await?;
+        }
+        let starts = match args.from {
             _ if let Some(start) = by_offset => {
                 let found = start.locate(&client, &streams, until, shortage.is_none()).await?;
                 printer.first_offset = found.offset;
                 until = found.until;
                 vec![(found.after, streams)]
             }
-            (Some(name), _, &[stream]) => {
-                args.confirmation.ask(cursor_loss(&client, args, stream, name)).await?;
-                let interrupt = Interrupt::listen()?;
-                let (mut cursor, mut through) = PullCursor::find(&client, stream, name).await?;
-                if snapshot_cursor::find(&client, stream, name).await?.is_some() {
-                    printer.print_snapshots(&streams, Some((name, &interrupt))).await?;
-                    if printer.is_at_limit() {
-                        return Ok(Exit::Done);
-                    }
-                    (cursor, through) = PullCursor::find(&client, stream, name).await?;
-                }
-                printer.cursor = Some((cursor, interrupt));
-                vec![(through, streams)]
-            }
-            (Some(_), ..) => {
-                let what = format!("--cursor takes one stream, not {}", streams.len());
-                return Err(Failure::usage(what).into());
-            }
-            (None, Some(from), _) => {
+            Some(from) => {
                 if shortage.is_none() {
                     check_committed(&client, Version(from)).await?;
                     check_not_replaced(&client, &names, Version(from)).await?;
                 }
                 vec![(Version(from), streams)]
             }
-            (None, None, _) => {
+            None => {
                 let mut states = client.describe_streams(streams.iter().copied()).await?;
                 if shortage.is_none() {
                     remove_compacted(&client, args, &names, &mut states).await?;
                 }
                 warn_of_trims(args, &names, &states);
-                match states.len() < streams.len() {
-                    true => vec![(printer.print_snapshots(&streams, None).await?, streams)],
-                    false => Vec::from_iter(by_trim_position(&states)),
+                if states.len() < streams.len() {
+                    return printer.print_from_snapshots(until).await.map(|()| Exit::Done);
                 }
+                Vec::from_iter(by_trim_position(&states))
             }
         };
         // A pull has one start for all its streams, so it is reopened wherever more streams begin.
@@ -257,21 +231,6 @@ async fn typed_tables(
         client.handle().look_up(names.keys().copied().map(Selector::Id).collect()).await?;
     let named = names.keys().copied().filter(|id| catalog.name(*id) == Some(names[id]));
     Ok(named.filter_map(|id| Some((id, catalog.key_schema(id)?.clone()))).collect())
-}
-
-/// What the cursor releases by passing the records that exist now.
-async fn cursor_loss(
-    client: &Client,
-    args: &PullArgs,
-    stream: StreamId,
-    name: &str,
-) -> Result<Option<String>> {
-    let retention = client.handle().retention(stream).await?;
-    let Some(cursor) = retention.cursors.get(name) else { return Ok(None) };
-    // With a filter, it may pass any number of records before it reaches the limit.
-    let count = args.limit.filter(|_| args.filter().is_empty()).unwrap_or(u64::MAX);
-    let through = loss::version_of_record(client, stream, cursor.through, count).await?;
-    preview::advance(client, stream, name, through).await
 }
 
 /// A position ahead of the log comes from another history. Waiting for it would skip records.
@@ -356,7 +315,7 @@ struct Printer<'a> {
     names: &'a BTreeMap<StreamId, &'a str>,
     /// The streams whose keys arrive in their stored form.
     typed: BTreeMap<StreamId, Arc<Schema>>,
-    cursor: Option<(PullCursor, Interrupt)>,
+    filter: Filter,
     pipe: Option<Pipe>,
     /// The first version may have earlier records.
     first_offset: Offset,
@@ -364,39 +323,51 @@ struct Printer<'a> {
     count: u64,
 }
 
-impl Printer<'_> {
-    /// Prints the versions after `from` through `until`, or up to `--limit`.
+impl<'a> Printer<'a> {
+    fn new(
+        client: Client,
+        args: &'a PullArgs,
+        names: &'a BTreeMap<StreamId, &'a str>,
+        output: Output,
+    ) -> Self {
+        Self {
+            args,
+            output,
+            client,
+            names,
+            typed: BTreeMap::new(),
+            filter: args.filter(),
+            pipe: None,
+            first_offset: Offset::ZERO,
+            count: 0,
+        }
+    }
+
+    /// Prints the versions after `from` through `until`, or up to `--limit`. It needs neither read versions nor
+    /// the ledger, so it also reads system streams and damaged clusters.
     async fn print_range(
         &mut self,
         streams: Vec<StreamId>,
         from: Version,
         until: Version,
     ) -> Result<()> {
-        let (wanted, filter) = (PullFrom::after(streams, from), self.args.filter());
+        let wanted = PullFrom::after(streams, from);
         // A log server would compare stored keys.
-        let wanted = if self.typed.is_empty() { wanted.filter(filter.clone()) } else { wanted };
+        let wanted =
+            if self.typed.is_empty() { wanted.filter(self.filter.clone()) } else { wanted };
         let mut pull = self.client.pull_from(wanted).await?;
         // Without an end, wait for records rather than for a watermark.
         let want = if until == Version::MAX { Version::ZERO } else { until };
         let mut through = from;
         while through < until && !self.is_at_limit() {
-            let next = pull.next_until(want);
-            let pulled = match &mut self.cursor {
-                Some((cursor, _)) => cursor.keep_alive(&self.client, through, next).await?,
-                None => next.await?,
-            };
-            let _delay = self.cursor.as_ref().map(|(_, interrupt)| interrupt.delay());
+            let pulled = pull.next_until(want).await?;
             through = pulled.through.min(until);
             for batch in pulled.batches.iter().filter(|batch| batch.version <= until) {
-                self.print_version(batch.records()?, batch.commit_time, &filter)?;
+                self.print_version(batch.records()?, batch.commit_time)?;
                 if self.is_at_limit() {
                     through = batch.version;
                     break;
                 }
-            }
-            self.release_pipe().await?;
-            if let Some((cursor, _)) = &mut self.cursor {
-                cursor.advance(&self.client, through).await?;
             }
             self.print_mark(through)?;
         }
@@ -404,18 +375,13 @@ impl Printer<'_> {
     }
 
     /// The records have their stored keys.
-    fn print_version(
-        &mut self,
-        records: Vec<Delivered>,
-        commit_time: WallTime,
-        filter: &Filter,
-    ) -> Result<()> {
+    fn print_version(&mut self, records: Vec<Delivered>, commit_time: WallTime) -> Result<()> {
         for mut delivered in records {
             let schema = self.typed.get(&delivered.stream).map(|of| &**of);
             delivered.record.key = KeyCodec::of_table(schema).show(delivered.record.key);
             // A cursor lies between versions: with one, the last version is printed whole.
             if delivered.offset >= self.first_offset
-                && filter.matches_at(&delivered.record, commit_time)
+                && self.filter.matches_at(&delivered.record, commit_time)
                 && (!self.is_at_limit() || self.args.cursor.is_some())
             {
                 self.print_or_hold(delivered)?;

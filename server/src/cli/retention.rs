@@ -1,24 +1,20 @@
 //! `millrace cursor`, `stream retain` and `stream locate`: what is kept for whom, and where something is.
 
 pub(super) mod preview;
-pub(super) mod snapshot_cursor;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 use cli_support::units::{self, parse_bytes, parse_duration_ms};
 use client::async_client::Client;
-use client::internal::Rollback;
-use client::{CursorStart, NewCursor, Transaction};
-use common::catalog::{Kind, PREFIX_STREAMS};
-use common::internal::{LedgerReplica, LedgerScope, Selector};
+use client::{CursorStart, NewCursor};
+use common::catalog::PREFIX_STREAMS;
 use common::message::Place;
-use common::retention::{CHANGES_MAX, Change, Cursor, Expiry, Policy};
+use common::retention::{Cursor, Expiry, Policy};
 use common::{Code, Offset, StreamId, Version, WallTime};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use millrace_client::{Database, Limits};
+use millrace_client::{Database, Limits, Stream};
 use serde_json::{Value, json};
 
 use super::cluster::reused_offsets::check_offset;
@@ -199,38 +195,29 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
                     expiry,
                 };
                 confirmation.ask(preview::create(&client, &new)).await?;
-                let cursor = snapshot_cursor::create(&client, new).await?;
+                let cursor = database(&client).await?.create_cursor(new).await?;
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
             CursorVerb::Advance { stream, name, through, confirmation, connect } => {
                 let client = connect.open().await?;
-                let id = find_stream(&client, stream).await?;
-                confirmation.ask(preview::advance(&client, id, name, Version(*through))).await?;
-                let stored_name = name_of(&client, id).await?;
-                let cursor = match stored_name
-                    .as_ref()
-                    .and_then(|name| name.strip_prefix(PREFIX_STREAMS))
-                {
-                    Some(prefix) => {
-                        advance_prefix(&client, (id, prefix), name, Version(*through)).await?
-                    }
-                    None => snapshot_cursor::advance(&client, id, name, Version(*through)).await?,
+                let (db, through) = (database(&client).await?, Version(*through));
+                let (id, _) = find_consumed(&db, &client, stream, name).await?;
+                confirmation.ask(preview::advance(&client, id, name, through)).await?;
+                let stored_name = name_of(&client, id).await?.unwrap_or_default();
+                let cursor = match stored_name.strip_prefix(PREFIX_STREAMS) {
+                    Some(prefix) => advance_prefix(&db, (id, prefix), name, through).await?,
+                    None => db.advance_cursor(name, id, through).await?,
                 };
                 print_cursor(stream, name, &cursor, output)?;
                 client.close().await;
             }
             CursorVerb::Drop { stream, name, confirmation, connect } => {
                 let client = connect.open().await?;
-                let id = find_stream(&client, stream).await?;
+                let db = database(&client).await?;
+                let (id, _) = find_consumed(&db, &client, stream, name).await?;
                 confirmation.ask(preview::drop(&client, id, name)).await?;
-                drop_subscription(&client, id, name).await?;
-                let dropped = client.drop_cursor(id, name).await;
-                // An interrupted drop may have left only the snapshot cursor.
-                if dropped.as_ref().err().is_none_or(|error| error.code() == Code::UnknownCursor) {
-                    snapshot_cursor::remove(&client, id, name).await?;
-                }
-                dropped?;
+                db.drop_cursor(name, id).await?;
                 let json = json!({"stream": stream, "dropped": name});
                 output.print(&json, || format!("{name} of {stream} is dropped"))?;
                 client.close().await;
@@ -243,57 +230,15 @@ pub(crate) fn cursor(verb: &CursorVerb, output: Output) -> Result<Exit> {
 
 /// Returns the main cursor.
 async fn advance_prefix(
-    client: &Client,
+    db: &Database,
     (main, prefix): (StreamId, &str),
     name: &str,
     through: Version,
 ) -> Result<Cursor> {
-    let db = Database::on_client(client.clone(), Limits::default()).await?;
     db.advance_prefix(name, &[], prefix, through).await?;
     let unknown =
         || client::Error::new(Code::UnknownCursor, format!("{name:?} has no position there"));
-    Ok(client.handle().retention(main).await?.cursors.remove(name).ok_or_else(unknown)?)
-}
-
-/// Drops the other cursors of the subscription by prefix whose main cursor this is, if any.
-async fn drop_subscription(client: &Client, main: StreamId, name: &str) -> Result<()> {
-    let consumer = name.to_owned();
-    let find = move |ledger: &LedgerReplica| {
-        let id =
-            ledger.tags(main, &consumer).subscription.filter(|id| id.has_prefix && id.main == main);
-        let own = ledger.streams_of(&consumer).filter(|(stream, tags)| {
-            id.is_some() && *stream != main && tags.subscription.is_some_and(|of| of.main == main)
-        });
-        (
-            BTreeSet::from_iter(own.map(|(stream, _)| stream)),
-            Vec::from_iter(ledger.separate_streams_of(&consumer)),
-        )
-    };
-    let (_, (own, mut streams)) =
-        client.handle().ledger_of(LedgerScope::consumer(name), find).await?;
-    if own.is_empty() {
-        return Ok(());
-    }
-    // A consumer that has stopped inside a snapshot has a cursor on that too.
-    let catalog =
-        client.handle().look_up(streams.iter().copied().map(Selector::Id).collect()).await?;
-    let snapshots = BTreeSet::from_iter(own.iter().filter_map(|id| catalog.snapshot_stream(*id)));
-    streams.retain(|stream| snapshots.contains(stream));
-    streams.extend(own);
-    drop_cursors(client, &streams, name).await
-}
-
-async fn drop_cursors(client: &Client, streams: &[StreamId], name: &str) -> Result<()> {
-    for some in streams.chunks(CHANGES_MAX) {
-        let mut transaction = Transaction::new();
-        transaction.read_version(client.read_version().await?);
-        for stream in some {
-            transaction
-                .record(StreamId::RETENTION, &Change::drop_cursor(*stream, name).to_record());
-        }
-        client.commit(transaction).await?;
-    }
-    Ok(())
+    Ok(db.session().retention(main).await?.cursors.remove(name).ok_or_else(unknown)?)
 }
 
 fn print_cursor(stream: &str, name: &str, cursor: &Cursor, output: Output) -> Result<()> {
@@ -317,7 +262,16 @@ fn cursor_json(name: &str, cursor: &Cursor, overdue_ms: Option<u64>) -> Value {
 async fn list(client: &Client, output: Output) -> Result<()> {
     let all = client.list_retention().await?;
     let names = client.list_streams().await?.into_iter();
-    let names = BTreeMap::from_iter(names.map(|(name, id)| (id, name)));
+    let mut names = BTreeMap::from_iter(names.map(|(name, id)| (id, name)));
+    let deleted = all.iter().filter(|(id, of)| !names.contains_key(id) && !of.cursors.is_empty());
+    let deleted = Vec::from_iter(deleted.cloned());
+    let mut dropped = BTreeMap::new();
+    if !deleted.is_empty() {
+        let tables = database(client).await?.dropped_among(&deleted, Version::ZERO).await?;
+        dropped.extend(tables.iter().map(|table| (table.id(), table.name().to_owned())));
+    }
+    // Another table may have the name by now.
+    names.extend(dropped.keys().map(|id| (*id, id.to_string())));
     // A deleted stream keeps its floor in the ledger.
     let all = Vec::from_iter(all.into_iter().filter(|(stream, _)| names.contains_key(stream)));
     let describe = |some: &[(StreamId, _)]| {
@@ -333,7 +287,7 @@ async fn list(client: &Client, output: Output) -> Result<()> {
             .iter()
             .map(|(name, cursor)| cursor_json(name, cursor, cursor.overdue_ms(now)))
             .collect();
-        let json = json!({
+        let mut json = json!({
             "stream": stream.0,
             "name": name,
             "floor": retention.floor.0,
@@ -342,8 +296,13 @@ async fn list(client: &Client, output: Output) -> Result<()> {
             "bytes": bytes,
             "cursors": cursors,
         });
+        let mut shown = name.clone();
+        if let Some(former) = dropped.get(&stream) {
+            json["dropped_table"] = json!(former);
+            shown = format!("{former} (dropped)");
+        }
         output.print(&json, || {
-            let mut line = format!("{stream} {name}: {}", units::bytes(bytes));
+            let mut line = format!("{stream} {shown}: {}", units::bytes(bytes));
             if retention.floor > Version::ZERO {
                 line += &format!(", trimmed through {}", retention.floor);
             }
@@ -428,87 +387,32 @@ impl PlaceArgs {
     }
 }
 
-/// A cursor that a pull begins at and advances.
-pub(crate) struct PullCursor {
-    stream: StreamId,
-    name: String,
-    lease_ms: u64,
-    /// Where this pull has left it.
-    position: Version,
+/// The stream that `argument` names for a consumer, with its handle if that is a dropped table.
+pub(super) async fn find_consumed(
+    db: &Database,
+    client: &Client,
+    argument: &str,
+    consumer: &str,
+) -> Result<(StreamId, Option<Stream>)> {
+    let found = find_stream(client, argument).await;
+    let id = found.as_ref().ok().copied();
+    if let Some(id) = id
+        && name_of(client, id).await?.is_some()
+        && client.handle().retention(id).await?.cursors.contains_key(consumer)
+    {
+        return Ok((id, None));
+    }
+    // Without the grant to look for them, the error is that of a missing stream or cursor.
+    let dropped = match db.dropped_tables(consumer).await {
+        Err(error) if error.code() == Code::PermissionDenied => Vec::new(),
+        dropped => dropped?,
+    };
+    match dropped.into_iter().rfind(|table| table.name() == argument || Some(table.id()) == id) {
+        Some(table) => Ok((table.id(), Some(table))),
+        None => Ok((found?, None)),
+    }
 }
 
-impl PullCursor {
-    /// The cursor, which must exist, and where it is.
-    ///
-    /// # Errors
-    /// When there is none of that name.
-    pub(crate) async fn find(
-        client: &Client,
-        stream: StreamId,
-        name: &str,
-    ) -> Result<(Self, Version)> {
-        let session = client.handle();
-        let catalog = session.look_up(vec![Selector::Id(stream)]).await?;
-        if let (Some(Kind::Table), Some(table)) = (catalog.kind(stream), catalog.name(stream))
-            && let Some(rollback) = Rollback::find(session).await?
-            && let Some(cursor) = session.retention(stream).await?.cursors.get(name)
-            && rollback.has_restored(cursor)
-        {
-            return Err(rollback.refusal(name, table).into());
-        }
-        let mut attempt_count = 0;
-        loop {
-            // A lower version than any changes nothing, and is answered with where the cursor is.
-            let found = client.advance_cursor(stream, name, Version::ZERO).await?;
-            let (name, position) = (name.to_owned(), found.through);
-            let mut cursor = Self { stream, name, lease_ms: found.lease_ms, position };
-            attempt_count += 1;
-            // A killed predecessor has at most one advance in flight. It lands before this one, or never.
-            match cursor.advance(client, position).await {
-                Err(error) if error.code() == Code::CursorMoved && attempt_count == 1 => {}
-                outcome => return Ok(outcome.map(|()| (cursor, position))?),
-            }
-        }
-    }
-
-    /// Waits for what is pulled next, and renews the lease as often as that takes.
-    ///
-    /// # Errors
-    /// As for the pull; or when the cursor was dropped meanwhile.
-    pub(crate) async fn keep_alive<T>(
-        &mut self,
-        client: &Client,
-        through: Version,
-        next: impl Future<Output = Result<T, client::Error>>,
-    ) -> Result<T> {
-        let mut next = std::pin::pin!(next);
-        loop {
-            let renewal = Duration::from_millis((self.lease_ms / 3).max(1));
-            tokio::select! {
-                biased;
-                pulled = &mut next => return Ok(pulled?),
-                () = tokio::time::sleep(renewal), if self.lease_ms > 0 => {
-                    self.advance(client, through).await?;
-                }
-            }
-        }
-    }
-
-    /// Everything at or below has been printed.
-    ///
-    /// # Errors
-    /// When the cursor was dropped meanwhile, or another process has advanced it.
-    pub(crate) async fn advance(
-        &mut self,
-        client: &Client,
-        through: Version,
-    ) -> Result<(), client::Error> {
-        let (cursor, versions) = ((self.stream, self.name.clone()), (self.position, through));
-        let handle = client.handle();
-        handle
-            .call(move |session, cx, call| session.advance_own_cursor(cx, call, cursor, versions))
-            .await?;
-        self.position = through;
-        Ok(())
-    }
+pub(super) async fn database(client: &Client) -> Result<Database> {
+    Ok(Database::on_client(client.clone(), Limits::default()).await?)
 }

@@ -285,7 +285,7 @@ pub(super) async fn open_stream(client: &Client, argument: &str) -> Result<(Data
 }
 
 /// The SDK's handle of a stream.
-pub(super) async fn find_in(db: &Database, client: &Client, id: StreamId) -> Result<Stream> {
+async fn find_in(db: &Database, client: &Client, id: StreamId) -> Result<Stream> {
     let unknown = || Error::new(Code::UnknownStream, format!("stream {id} does not exist"));
     let name = name_of(client, id).await?.ok_or_else(unknown)?;
     Ok(db

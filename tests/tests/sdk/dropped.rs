@@ -1,4 +1,6 @@
-//! A subscription by prefix finishes the tables that a transaction has dropped.
+//! A consumer finishes the tables that a transaction has dropped.
+
+use std::time::Duration;
 
 use millrace_client::{Batch, Start, StreamId, SubscribeOptions, Subscription, Version};
 use serde_json::json;
@@ -181,6 +183,122 @@ fn a_remote_checkpoint_moves_a_leased_prefix_past_a_dropped_table() {
             let advance = json!({"prefix": "order-", "consumer": "c", "version": version});
             assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
         }
+    });
+}
+
+#[test]
+fn a_consumer_that_lists_a_dropped_table_reads_it_to_its_deletion() {
+    with_node(async |node, db| {
+        let (table, kept) = (typed(&db, "order-a").await, typed(&db, "order-b").await);
+        let listed = [table.stream(), kept.stream()];
+        let running = db.subscribe("running", &listed, Start::Oldest).await.unwrap();
+        drop(db.subscribe("stopped", &listed, Start::Oldest).await.unwrap());
+        let first = insert(&db, &[&table, &kept], 1).await;
+        let last = insert(&db, &[&table, &kept], 2).await;
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        let successor = typed(&db, "order-a").await;
+        insert(&db, &[&successor, &kept], 3).await;
+        wait_for_purge(node, &db).await;
+
+        let resume = async || {
+            let [dropped] = &db.dropped_tables("stopped").await.unwrap()[..] else { panic!() };
+            let options = SubscribeOptions::new().watermarks(Duration::ZERO);
+            db.subscribe_with("stopped", &[dropped, kept.stream()], options).await.unwrap()
+        };
+        let expected = |key: &'static str| listed.map(|of| (of.id(), Bytes::from(key)));
+        let mut stopped = resume().await;
+        assert_eq!(keys(&next_with_records(&mut stopped).await), expected("[1]"));
+        stopped.checkpoint(first).await.unwrap();
+        drop(stopped);
+        wait_for_purge(node, &db).await;
+        for (mut audit, unread) in [(running, &["[1]", "[2]"][..]), (resume().await, &["[2]"])] {
+            for key in unread {
+                assert_eq!(keys(&next_with_records(&mut audit).await), expected(key));
+            }
+            audit.checkpoint(last).await.unwrap();
+            let error = loop {
+                match audit.next_batch().await {
+                    Ok(batch) => assert_eq!(batch.records, []),
+                    Err(error) => break error,
+                }
+            };
+            assert_eq!(error.code(), Code::UnknownStream);
+        }
+        eventually("the purge", async || is_empty(node, table.stream().id()).await).await;
+        assert!(db.dropped_tables("stopped").await.unwrap().is_empty());
+        // It still has the rows of the first table.
+        let next = db.subscribe("stopped", &[successor.stream()], Start::Oldest).await;
+        assert_eq!(code(next), Code::UnknownStream);
+    });
+}
+
+#[test]
+fn a_consumer_that_goes_on_without_a_dropped_table_frees_it() {
+    with_node(async |node, db| {
+        let (table, kept) = (typed(&db, "order-a").await, typed(&db, "order-b").await);
+        drop(db.subscribe("c", &[table.stream(), kept.stream()], Start::Oldest).await.unwrap());
+        let first = insert(&db, &[&table, &kept], 1).await;
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        let last = insert(&db, &[&kept], 2).await;
+        db.mark_applied("c", &[kept.stream()], first).await.unwrap();
+        wait_for_purge(node, &db).await;
+        assert!(!is_empty(node, table.stream().id()).await);
+        db.mark_applied("c", &[kept.stream()], last).await.unwrap();
+        eventually("the purge", async || is_empty(node, table.stream().id()).await).await;
+    });
+}
+
+#[test]
+fn a_cursor_in_the_snapshot_of_a_dropped_table_cannot_skip_its_rows() {
+    with_node(async |node, db| {
+        let table = typed(&db, "order-a").await;
+        insert(&db, &[&table], 1).await;
+        node.cli(&["stream", "compact", "order-a"]);
+        eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+        node.cli(&["cursor", "create", "order-a", "c"]);
+        insert(&db, &[&table], 2).await;
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        eventually("the purge", async || {
+            assert!(db.dropped_tables("c").await.unwrap().is_empty());
+            is_empty(node, table.stream().id()).await
+        })
+        .await;
+    });
+}
+
+#[test]
+fn the_command_line_and_the_api_find_a_dropped_table_by_its_name() {
+    with_node(async |node, db| {
+        let table = typed(&db, "order-a").await;
+        for consumer in ["cli", "api", "unwanted"] {
+            node.cli(&["cursor", "create", "order-a", consumer]);
+        }
+        let first = insert(&db, &[&table], 1).await;
+        insert(&db, &[&table], 2).await;
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        wait_for_purge(node, &db).await;
+        let listed = node.cli(&["cursor", "list"]).one_json();
+        assert_eq!(listed["dropped_table"], "order-a");
+        assert_eq!(listed["cursors"].as_array().unwrap().len(), 3);
+
+        for key in ["[1]", "[2]"] {
+            let pulled = node.cli(&["pull", "order-a", "--cursor", "cli", "--limit", "1"]);
+            assert_eq!(pulled.one_json()["key"], key);
+            typed(&db, "order-a").await;
+        }
+        let names = json!({"streams": ["order-a"], "consumer": "api"});
+        let mut advance = names.clone();
+        advance["version"] = first.0.into();
+        assert_eq!(api::call(node, "advance-cursor", advance.clone()), json!({}));
+        let responses = api::pull(node, names);
+        let [_, found, end] = &responses[..] else { panic!("{responses:?}") };
+        assert_eq!(found["records"].as_array().unwrap().len(), 1);
+        assert!(end.to_string().contains("unknown_stream"), "{end}");
+        advance["version"] = found["version"].clone();
+        assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
+
+        node.cli(&["cursor", "drop", "order-a", "unwanted"]);
+        eventually("the purge", async || is_empty(node, table.stream().id()).await).await;
     });
 }
 

@@ -19,17 +19,7 @@ pub(super) async fn print(client: Client, args: &PullArgs, output: Output) -> Re
     };
     let (db, stream) = open_stream(&client, name).await?;
     let names = [(stream.id(), StreamArgument::shown(name))].into();
-    let mut printer = Printer {
-        args,
-        output,
-        client,
-        names: &names,
-        typed: Default::default(),
-        cursor: None,
-        pipe: None,
-        first_offset: Offset::ZERO,
-        count: 0,
-    };
+    let mut printer = Printer::new(client, args, &names, output);
     let mut offset = args.offset.map(Offset);
     while !printer.is_at_limit() {
         let limit = PAGE_RECORDS_MAX.min(args.limit.unwrap_or(u64::MAX) - printer.count);
