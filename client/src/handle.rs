@@ -16,10 +16,11 @@ use core::task::{Context, Poll};
 use std::collections::BTreeMap;
 
 use common::catalog::{Catalog, Kind};
+use common::internal::ReservationId;
 use common::internal::{Feature, FeatureLevel, NewStream, Selector};
-use common::message::{Place, ReadRows, Rows, StreamState};
+use common::message::{Place, ReadRows, Reserve, Rows, StreamState};
 use common::packed::Compression;
-use common::{Code, Cx, Offset, Refusal, StreamId, Version};
+use common::{Code, Cx, Offset, Ranges, Refusal, RequestId, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
 use crate::session::caller::Caller;
@@ -119,12 +120,27 @@ impl SessionHandle {
         expect_response!(response, Response::Committed)
     }
 
-    /// Like [`SessionHandle::commit`], but goes on if the future is dropped after its first poll.
+    /// Reserves ranges at every proxy, so that their other writers wait. Returns whether any has taken them.
     #[doc(hidden)]
-    pub async fn commit_detached(&self, transaction: Transaction) -> Result<Committed, Error> {
-        let result = self
-            .queue(OnClose::Abandon, |session, cx, call, _| session.commit(cx, call, transaction));
-        expect_response!(result.await.ok_or_else(closed_while_waiting)??, Response::Committed)
+    pub async fn reserve(
+        &self,
+        id: ReservationId,
+        ranges: &Ranges,
+        duration_ms: u32,
+    ) -> Result<bool, Error> {
+        let proxies = self.with(|session, _| session.reserving_proxies()).await?;
+        for &at in &proxies {
+            let reserve =
+                Reserve { request: RequestId::ZERO, id, duration_ms, ranges: ranges.clone() };
+            self.request(move |session, cx, call| session.reserve(cx, call, at, reserve)).await?;
+        }
+        Ok(!proxies.is_empty())
+    }
+
+    /// Ends a reservation of any client within so many milliseconds. It does not wait.
+    #[doc(hidden)]
+    pub fn end_reservation(&self, id: ReservationId, within_ms: u32) {
+        self.notify(move |session, cx| session.end_reservation(cx, id, within_ms));
     }
 
     /// See [`Session::read_version_shared`].

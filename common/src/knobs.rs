@@ -304,6 +304,10 @@ knobs! {
     abandoned_expiry_ms = 0, 0 => 0;
     /// Trims in the first response to a log server that catches up. It doubles while more are left.
     copied_trims_min = 8192, 1 => 2;
+
+    ["Proxy"]
+    /// Longest time for which a transaction that keeps losing reserves its keys.
+    reservation_ms_max = 10_000, 100 => 2000;
 }
 
 impl Knobs {

@@ -95,6 +95,8 @@ pub mod internal {
     pub use crate::message::copy::TrimStamp;
     pub use crate::message::deletions::Deletions;
     pub use crate::message::ledger::{ConsumerCursors, LEDGER_STREAMS_MAX, LedgerScope};
+    pub use crate::message::repeat_commit::{is_large_upload, is_repeatable, transfer_time_max};
+    pub use crate::message::reserve::{RESERVED_BYTES_MAX, RESERVED_RANGES_MAX, ReservationId};
     pub use crate::util::memory::MemoryBudget;
     pub use crate::util::varint::put_varint;
 }

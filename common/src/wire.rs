@@ -46,6 +46,9 @@ pub const KAFKA_BATCH_PROTOCOL: u16 = 13;
 /// The first version whose proxies take batches of transactions with ranges.
 #[doc(hidden)]
 pub const COMMIT_BATCH_PROTOCOL: u16 = 14;
+/// The first version whose nodes take reservations, repeated commits and probes from clients.
+#[doc(hidden)]
+pub const RESERVATION_PROTOCOL: u16 = 17;
 /// The lowest protocol version that this build can speak.
 pub const PROTOCOL_MIN: u16 = 1;
 /// Bytes of the header that this build writes.

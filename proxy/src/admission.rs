@@ -336,6 +336,7 @@ impl Proxy {
             checked_at: Version::ZERO,
             failed: None,
             ordinals: Default::default(),
+            prepared: self.prepared.take(),
         };
         if let Some(refusal) = refusal {
             return self.finish(cx, transaction, CommitOutcome::Refused(refusal));
@@ -414,6 +415,9 @@ impl Proxy {
                 knobs.client_requests_max
             );
             return Some(Refusal::new(Code::LimitExceeded, detail));
+        }
+        if let Some(validity) = self.prepared.as_ref().and_then(|of| of.validity.clone()) {
+            return validity.err();
         }
         match form {
             Form::Single | Form::Kafka(_) => validate(request, knobs).err(),
@@ -536,12 +540,14 @@ impl Proxy {
     /// Drops a disconnected peer's requests. Those already in a batch continue, but get no response.
     pub(crate) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
         self.reads.forget(peer);
+        self.end_reservations_of(cx, peer);
         let gone = self.admission.clients.iter_mut().filter(|(client, _)| client.peer() == peer);
         for (_, state) in gone {
             state.is_gone = true;
             self.admission.outcome_bytes -= state.drop_settled();
         }
         self.drop_unversioned(cx, |client| client.peer() == peer);
+        self.uploads.forget(peer);
         self.admission.clients.retain(|_, state| !(state.is_gone && state.pending.is_empty()));
     }
 
@@ -578,7 +584,8 @@ impl Proxy {
         let waiting = waiting.flat_map(|lane| lane.waiting.values());
         let in_flight = self.batches.iter().flat_map(|batch| &batch.transactions);
         let gathered = &self.gathering.transactions;
-        let all = waiting.chain(self.catalog.waiting()).chain(gathered).chain(in_flight);
+        let all = waiting.chain(self.catalog.waiting()).chain(self.delays.waiting());
+        let all = all.chain(gathered).chain(in_flight);
         let (mut count, mut bytes) = (0, 0);
         for transaction in all {
             let client = &self.admission.clients[&transaction.client];

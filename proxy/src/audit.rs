@@ -214,6 +214,7 @@ mod tests {
             checked_at: Version::ZERO,
             failed,
             ordinals: Default::default(),
+            prepared: None,
         });
         let header = Header {
             is_disk_full: true,

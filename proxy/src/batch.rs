@@ -19,6 +19,7 @@ use common::{Cx, Endpoint, IdScope, Mark, ShareMove, StreamId, Time, Version, Wa
 use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
+use crate::prepare::Prepared;
 use crate::push::Pushed;
 use crate::resolve::Resolution;
 use crate::{BATCH, Proxy};
@@ -72,6 +73,7 @@ pub(crate) struct Transaction {
     pub(crate) failed: Option<CommitOutcome>,
     /// For each section, the number of records that earlier sections of the batch have for the same stream.
     pub(crate) ordinals: SmallVec<[u32; 2]>,
+    pub(crate) prepared: Option<Box<Prepared>>,
 }
 
 /// What the sections of a request are.
@@ -149,6 +151,8 @@ pub(crate) struct Batch {
     pub(crate) sent_at: Time,
     /// How often its requests of this phase were resent.
     pub(crate) resend_count: u32,
+    /// When probes first showed that the requests of this phase have arrived or are lost.
+    pub(crate) arrived_at: Option<Time>,
     pub(crate) transactions: Vec<Transaction>,
     /// Set once the sequencer has responded.
     pub(crate) pair: Option<Pair>,
@@ -175,6 +179,11 @@ impl Batch {
         self.since = now;
         self.entered[phase as usize] = now;
         (self.sent_at, self.resend_count) = (now, 0);
+        self.arrived_at = None;
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.transactions.iter().map(|one| one.charge.bytes()).sum()
     }
 }
 
@@ -190,12 +199,15 @@ pub(crate) struct Gathering {
     /// The batch would have closed if the pipeline had had room.
     is_held: bool,
     pub(crate) closed_at: Time,
+    /// The transactions that it has ever taken.
+    pub(crate) count: u64,
 }
 
 impl Proxy {
     /// Queues a transaction that has passed admission control and the catalog check.
     pub(crate) fn gather(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
         let gathering = &mut self.gathering;
+        gathering.count += 1;
         gathering.bytes += transaction.charge.bytes();
         gathering.transactions.push_back(transaction);
         if !gathering.is_armed && !gathering.is_due {
@@ -287,6 +299,7 @@ impl Proxy {
             entered: [cx.now; _],
             sent_at: cx.now,
             resend_count: 0,
+            arrived_at: None,
             transactions,
             pair: None,
             moved: None,

@@ -50,13 +50,16 @@ struct Block<'a> {
 }
 
 /// Lays out the blocks of all transactions that have not failed, ascending by stream, and notes each
-/// section's ordinal in its transaction. Frees the requests' payloads.
+/// section's ordinal in its transaction. Frees their payloads.
 pub(crate) fn assemble(
     cx: &mut Cx<'_>,
     catalog: &Catalog,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
-    let payloads = transactions.iter_mut().map(|of| core::mem::take(&mut of.request.payload));
+    let payloads = transactions.iter_mut().map(|of| match of.failed {
+        None => core::mem::take(&mut of.request.payload),
+        Some(_) => Payload::new(),
+    });
     let payloads = Vec::from_iter(payloads);
     let payloads = Vec::from_iter(payloads.iter().map(Payload::to_slice));
     let mut streams = BTreeMap::<StreamId, Block<'_>>::new();

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, Kind};
 use common::internal::{NewStream, skips_ids};
-use common::message::{CommitOutcome, EpochPlan, Pulled};
+use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pulled};
 use common::record::decode_records;
 use common::retention::{BULK_CHANGES_MAX, Change, Subject, Value};
 use common::{Code, Cx, Endpoint, InjectedBug, Mark, Note, Refusal, StreamId, Version};
@@ -139,7 +139,7 @@ impl CatalogView {
     fn verdict(&mut self, transaction: &mut Transaction) -> Result<(), Refusal> {
         if let Some(new) = NewStream::from_request(&transaction.request) {
             self.ids.assign(&self.follower.replica.catalog, &new, &mut transaction.request);
-            (transaction.definitions, transaction.changes) = what_it_changes(transaction)?;
+            (transaction.definitions, transaction.changes) = what_it_changes(&transaction.request)?;
         } else if let Some(first) = transaction.definitions.first()
             && skips_ids(&transaction.request)
         {
@@ -165,7 +165,7 @@ impl Proxy {
         cx: &mut Cx<'_>,
         mut transaction: Transaction,
     ) -> CatalogCheck {
-        match what_it_changes(&transaction) {
+        match what_it_changes(&transaction.request) {
             Ok((definitions, changes)) => {
                 transaction.definitions = definitions;
                 if !cx.has_bug(InjectedBug::RetentionUnordered) {
@@ -216,13 +216,16 @@ impl Proxy {
         if !cx.knobs.plants.is_active_in_log(common::LogBug::AppendsUndeclared) {
             crate::ends::declare(&mut self.key_arena, &mut transaction.request);
         }
-        if let Some(order) = transaction.request.lane {
-            self.leave_gate(transaction.client, order);
-        }
-        self.gather(cx, transaction);
+        self.adopt_priority_request(cx, &transaction);
+        self.delay_or_gather(cx, transaction);
     }
 
-    fn refuse_at_gate(&mut self, cx: &mut Cx<'_>, transaction: Transaction, refusal: Refusal) {
+    pub(crate) fn refuse_at_gate(
+        &mut self,
+        cx: &mut Cx<'_>,
+        transaction: Transaction,
+        refusal: Refusal,
+    ) {
         if let Some(order) = transaction.request.lane {
             self.leave_gate(transaction.client, order);
         }
@@ -288,7 +291,8 @@ impl Proxy {
     ) -> Vec<Transaction> {
         let leaving =
             self.catalog.waiters.extract_if(.., |_, waiter| selects(waiter.transaction.client));
-        let leaving: Vec<Transaction> = leaving.map(|(_, waiter)| waiter.transaction).collect();
+        let mut leaving = Vec::from_iter(leaving.map(|(_, waiter)| waiter.transaction));
+        leaving.extend(self.delays.take(selects));
         let CatalogView { waiters, by_version, .. } = &mut self.catalog;
         by_version.retain(|(_, ticket)| waiters.contains_key(ticket));
         for transaction in &leaving {
@@ -351,16 +355,18 @@ fn advances_in_deleted_table(change: &Change, catalog: &Catalog) -> bool {
 }
 
 /// The streams that a transaction creates or deletes, and its retention changes.
-fn what_it_changes(transaction: &Transaction) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
-    if let Some(new) = NewStream::from_request(&transaction.request) {
+pub(crate) fn what_it_changes(
+    request: &CommitRequest,
+) -> Result<(Vec<Entry>, Vec<Change>), Refusal> {
+    if let Some(new) = NewStream::from_request(request) {
         return Ok((vec![new.to_entry()], Vec::new()));
     }
     let (mut start, mut found, mut changes) = (0, Vec::<Entry>::new(), Vec::new());
     let (mut names, mut streams) = (BTreeSet::new(), BTreeSet::new());
-    for section in &transaction.request.sections {
+    for section in &request.sections {
         let bytes = section.bytes as usize;
         let of_system = || {
-            let records = transaction.request.payload.slice(start, bytes);
+            let records = request.payload.slice(start, bytes);
             let records =
                 decode_records(&records.expect("admission control has checked the sections"));
             records.expect("admission control has checked the records")

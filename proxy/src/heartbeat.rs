@@ -35,6 +35,7 @@ impl Proxy {
     /// Resends overdue requests, and reports stalled or degraded roles.
     pub(crate) fn handle_tick(&mut self, cx: &mut Cx<'_>) {
         self.arm_tick(cx);
+        self.uploads.expire(cx.now);
         if self.is_fenced {
             return;
         }

@@ -17,6 +17,11 @@
 //! | `catalog` | the catalog check; the proxy's replica of the catalog, and the node's |
 //! | `tables` | the rules for writes to tables and internal streams |
 //! | `ends` | the conflict keys that Kafka's conditional produce needs |
+//! | `prepare` | the checks of each record, for another thread |
+//! | `uploads` | the records of large requests that have failed, for their retries |
+//! | `reservations` | the keys that transactions which keep losing have reserved |
+//! | `throttle` | the rates of tables whose servers lag |
+//! | `delay` | the writers that wait for a reservation or a throttle |
 //! | `batch` | Batching: when a batch closes; the batch and its phases |
 //! | `pace` | Batching: how long a small batch fills |
 //! | `version` | Versioning: the version pair from the sequencer |
@@ -64,16 +69,19 @@ mod blocks;
 mod catalog;
 mod cut;
 mod degraded;
+mod delay;
 mod deletions;
 mod ends;
 mod full_disk;
 mod heartbeat;
 mod outcomes;
 mod pace;
+mod prepare;
 mod push;
 mod read_version;
 mod reply;
 mod resend;
+mod reservations;
 mod resolve;
 mod schemas;
 mod settle;
@@ -83,8 +91,10 @@ mod table_space;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod timing;
 mod typed_keys;
+mod uploads;
 mod version;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -113,6 +123,8 @@ use settle::Settlements;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::catalog::server::CatalogServer;
+    pub use crate::prepare::{Prepared, prepare, request_to_prepare};
+    pub use crate::status::Contention;
     pub use crate::table_space::SpaceReport;
 }
 
@@ -124,6 +136,8 @@ const TICK: Timer = Timer(1);
 const HEARTBEAT: Timer = Timer(2);
 /// Sends the deferred announcements.
 const ANNOUNCE: Timer = Timer(3);
+/// Ends reservations and delays.
+const DELAY: Timer = Timer(4);
 
 /// How long a client should wait before it retries, for example after `overloaded`.
 const RETRY_AFTER_MS: u32 = 100;
@@ -139,6 +153,8 @@ pub struct Proxy {
     is_fenced: bool,
     /// The scope of the idempotency id in the request being handled.
     id_scope: IdScope,
+    /// The checks of the request being handled, if another thread has made them.
+    prepared: Option<Box<prepare::Prepared>>,
     /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
     /// servers would take a second version of the epoch as proof that it was published (I10).
     recovery_outcome: Option<CommitOutcome>,
@@ -157,6 +173,7 @@ pub struct Proxy {
     late_move: Option<ShareMove>,
     /// The version of the last batch that was replied to; zero before the first.
     replied: Version,
+    replied_at: Time,
     log_servers: Vec<LogServer>,
     /// The minimum of the log servers' durable versions.
     known_committed: Version,
@@ -164,6 +181,8 @@ pub struct Proxy {
     reads: ReadVersions,
     /// When a stall was last reported to the leader; zero before the first report.
     stall_told_at: Time,
+    /// When the oldest batch last waited for a link or an earlier version.
+    queued_at: Time,
     degraded: degraded::Window,
     stats: CommitStats,
     catalog: CatalogView,
@@ -175,6 +194,10 @@ pub struct Proxy {
     /// Set while this node reaches fewer replicas than `min_replicas`.
     replica_shortage: Option<Refusal>,
     table_space: table_space::TableSpace,
+    reservations: reservations::Reservations,
+    throttles: throttle::Throttles,
+    delays: delay::Delays,
+    uploads: uploads::Uploads,
 }
 
 impl Proxy {
@@ -190,6 +213,7 @@ impl Proxy {
             is_serving: false,
             is_fenced: false,
             id_scope: IdScope::default(),
+            prepared: None,
             recovery_outcome: None,
             admission: AdmissionControl::default(),
             gathering: Gathering::default(),
@@ -201,6 +225,8 @@ impl Proxy {
             shares: Shares::new(&plan.resolvers),
             late_move: None,
             replied: Version::ZERO,
+            replied_at: Time::ZERO,
+            queued_at: Time::ZERO,
             log_servers: plan
                 .log_servers
                 .iter()
@@ -218,6 +244,10 @@ impl Proxy {
             probed_at: BTreeMap::new(),
             replica_shortage: None,
             table_space: Default::default(),
+            reservations: Default::default(),
+            throttles: Default::default(),
+            delays: Default::default(),
+            uploads: Default::default(),
         }
     }
 
@@ -244,12 +274,16 @@ impl Proxy {
             Event::Timer(TICK) => self.handle_tick(cx),
             Event::Timer(HEARTBEAT) => self.handle_heartbeat(cx),
             Event::Timer(ANNOUNCE) => self.handle_announce_timer(),
+            Event::Timer(DELAY) => self.handle_delay_timer(),
             Event::PeerDown(peer) => self.handle_peer_down(cx, peer),
             Event::Timer(_) | Event::Disk(_) | Event::Register(_) => {}
         }
         if !is_request {
             self.pump(cx);
         }
+        self.prepared = None;
+        self.review_delays(cx);
+        self.answer_reservations(cx);
         self.close_ready(cx);
         self.announce_ready(cx);
         self.settle_alone(cx);
@@ -287,6 +321,12 @@ impl Proxy {
         self.id_scope = scope;
     }
 
+    /// Sets the checks of the next request.
+    #[doc(hidden)]
+    pub fn set_prepared(&mut self, prepared: Option<Box<prepare::Prepared>>) {
+        self.prepared = prepared;
+    }
+
     /// A message must carry this proxy's epoch, or it is dropped. Only a client may send epoch zero instead.
     fn handle_message(&mut self, cx: &mut Cx<'_>, from: Endpoint, epoch: Epoch, message: Message) {
         let is_client = from.role == Role::Client && epoch == Epoch::ZERO;
@@ -305,6 +345,9 @@ impl Proxy {
                 self.handle_commit(cx, from, Box::new(commit.request), Form::Kafka(commit.batches))
             }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
+            Message::RepeatCommit(repeat) => self.handle_repeat(cx, from, *repeat),
+            Message::Reserve(reserve) => self.handle_reserve(cx, from, &reserve),
+            Message::EndReservation(end) => self.handle_end_reservation(cx, end),
             _ if is_client => {}
             Message::VersionReply(reply) => self.handle_version_reply(from, reply, None),
             Message::VersionReplyWithDeletions(full) => {

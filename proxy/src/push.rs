@@ -134,6 +134,7 @@ impl Proxy {
             Some(Pushed { blocks, bodies, base_offsets, servers, acknowledged_at: None });
         batch.since = cx.now;
         batch.sent_at = cx.now;
+        batch.arrived_at = None;
         assert!(pair.version > self.known_committed, "{} is pushed twice", pair.version);
         for server in 0..self.log_servers.len() {
             self.log_servers[server].announced = self.known_committed;

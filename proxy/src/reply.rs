@@ -4,7 +4,7 @@ use common::message::{CommitKind, CommitOutcome, CommitReply, CommitRequest};
 use common::{Cx, Endpoint, InjectedBug, Note, Position};
 
 use crate::Proxy;
-use crate::batch::{Batch, Phase, Transaction, with_indexes};
+use crate::batch::{Batch, Form, Phase, Transaction, with_indexes};
 use crate::push::is_committed;
 
 impl Proxy {
@@ -34,6 +34,7 @@ impl Proxy {
             self.known_committed
         );
         self.replied = pair.version;
+        self.replied_at = cx.now;
         for (index, mut transaction) in with_indexes(batch.transactions) {
             let outcome = transaction.failed.take().unwrap_or_else(|| {
                 let sections = transaction.request.sections.iter();
@@ -57,17 +58,22 @@ impl Proxy {
         transaction: Transaction,
         outcome: CommitOutcome,
     ) {
-        let Transaction { client, request, charge, .. } = transaction;
+        let Transaction { client, request, charge, form, prepared, .. } = transaction;
+        let was_admitted = charge.bytes() > 0;
         self.admission.give_back(charge);
         if request.kind == CommitKind::Recovery && is_committed(&outcome) {
             self.recovery_outcome = Some(outcome.clone());
         }
         let broken = request.lane.filter(|_| !is_committed(&outcome));
-        if self.admission.settle(client, request.request, &outcome) {
+        let number = request.request;
+        if self.admission.settle(client, number, &outcome) {
+            if was_admitted && form == Form::Single && !is_committed(&outcome) {
+                self.uploads.keep(cx, client, (&request, prepared), &outcome);
+            }
             self.send_outcome(cx, client, &request, outcome);
         }
         if let Some(order) = broken {
-            self.break_lane(cx, client, order, request.request);
+            self.break_lane(cx, client, order, number);
         }
     }
 

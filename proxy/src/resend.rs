@@ -16,13 +16,14 @@ use crate::read_version::Requester;
 /// A smaller batch costs little more than a probe, and is simply resent.
 const PROBED_BYTES_MIN: u64 = 1024;
 const RESEND_DOUBLINGS_MAX: u32 = 3;
+const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 impl Proxy {
     pub(crate) fn resend_overdue(&mut self, cx: &mut Cx<'_>) {
         let mut probed: Vec<Endpoint> = Vec::new();
         for place in 0..self.batches.len() {
             let batch = &self.batches[place];
-            let bytes: u64 = batch.transactions.iter().map(|one| one.charge.bytes()).sum();
+            let bytes = batch.bytes();
             let is_large = bytes >= PROBED_BYTES_MIN && !cx.has_bug(InjectedBug::PushRepeated);
             let doublings = if is_large { batch.resend_count.min(RESEND_DOUBLINGS_MAX) } else { 0 };
             if cx.now.since(batch.sent_at)
@@ -30,9 +31,17 @@ impl Proxy {
             {
                 continue;
             }
-            let mut unproven = if is_large { self.awaited(place) } else { Vec::new() };
-            unproven.retain(|to| self.probed_at(to.node) <= batch.sent_at);
+            let mut unproven = self.awaited(place);
+            let since = if is_large { batch.sent_at } else { batch.since };
+            unproven.retain(|to| self.probed_at(to.node) <= since);
+            let arrived_at = &mut self.batches[place].arrived_at;
             if unproven.is_empty() {
+                arrived_at.get_or_insert(cx.now);
+            }
+            // Its receiver must still check and flush it.
+            let work_ms = u128::from(bytes * 1000 / BYTES_PER_SECOND_MIN);
+            let is_done = arrived_at.is_some_and(|at| cx.now.since(at).as_millis() >= work_ms);
+            if !is_large || (unproven.is_empty() && is_done) {
                 self.resend(cx, place);
             }
             probed.extend(unproven.into_iter().map(|to| to.with_role(Role::Node)));

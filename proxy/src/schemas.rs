@@ -4,6 +4,8 @@
 //! view admits no wrong record, and only a refusal has to wait for a current one. A new key is the exception,
 //! and is [announced](crate::deletions) like a deletion.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use common::catalog::{Catalog, Entry};
 use common::internal::PropertyChange;
@@ -36,33 +38,42 @@ pub(crate) fn check(catalog: &Catalog, transaction: &Transaction) -> Result<(), 
 }
 
 pub(crate) fn check_records(catalog: &Catalog, transaction: &Transaction) -> Result<(), Refusal> {
-    let Transaction { request, definitions, .. } = transaction;
-    for (stream, encoded) in sections(request) {
-        let declared = || {
-            definitions.iter().find(|of| of.stream == stream)?.properties.as_ref()?.schema.as_ref()
-        };
-        let Some(schema) = declared().or(catalog.schema(stream)).filter(|of| of.is_typed) else {
-            continue;
-        };
-        // A source's rows may be ahead of its schema, until the snapshot that follows DDL.
-        if is_from_source(request, schema) {
-            continue;
-        }
-        let encoded = encoded();
-        let records = || borrowed_records(&encoded).flatten();
+    let Transaction { request, definitions, prepared, .. } = transaction;
+    for (stream, schema, encoded) in typed_sections(catalog, request, definitions) {
         let are_tombstones = || {
             schema.source.is_none()
                 && !schema.key.is_empty()
                 && declares(request, &tombstones_key(stream))
-                && records().all(|record| record.op == Op::Delete)
+                && borrowed_records(&encoded()).flatten().all(|record| record.op == Op::Delete)
         };
-        if let Err(refusal) = records().try_for_each(|record| schema.check_record(&record))
+        let known = prepared.as_ref().and_then(|of| of.verdict(stream, schema));
+        if let Err(refusal) = known.unwrap_or_else(|| check_section(schema, &encoded()))
             && !are_tombstones()
         {
             return Err(in_stream(catalog.name(stream), refusal));
         }
     }
     Ok(())
+}
+
+/// The sections whose records must fit a schema.
+pub(crate) fn typed_sections<'a>(
+    catalog: &'a Catalog,
+    request: &'a CommitRequest,
+    definitions: &'a [Entry],
+) -> impl Iterator<Item = (StreamId, &'a Arc<Schema>, impl Fn() -> Bytes)> {
+    sections(request).filter_map(|(stream, encoded)| {
+        let declared = || {
+            definitions.iter().find(|of| of.stream == stream)?.properties.as_ref()?.schema.as_ref()
+        };
+        let schema = declared().or(catalog.schema(stream)).filter(|of| of.is_typed)?;
+        // A source's rows may be ahead of its schema, until the snapshot that follows DDL.
+        (!is_from_source(request, schema)).then_some((stream, schema, encoded))
+    })
+}
+
+pub(crate) fn check_section(schema: &Schema, encoded: &[u8]) -> Result<(), Refusal> {
+    borrowed_records(encoded).flatten().try_for_each(|record| schema.check_record(&record))
 }
 
 pub(crate) fn changes_key(entry: &Entry) -> bool {
@@ -84,7 +95,9 @@ fn declares(request: &CommitRequest, key: &[u8]) -> bool {
 }
 
 /// Slicing a payload may copy it, so each section's records come on demand.
-fn sections(request: &CommitRequest) -> impl Iterator<Item = (StreamId, impl Fn() -> Bytes)> {
+pub(crate) fn sections(
+    request: &CommitRequest,
+) -> impl Iterator<Item = (StreamId, impl Fn() -> Bytes)> {
     request.sections.iter().scan(0, move |end, section| {
         let (start, bytes) = (*end, section.bytes as usize);
         *end += bytes;

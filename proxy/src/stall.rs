@@ -6,6 +6,9 @@
 //!                  ^ a log server whose durable version rises, however slowly, is not stalled
 //! ```
 //!
+//! A slow link is no stall. So the time counts from when [probes](crate::resend) have shown a batch's
+//! arrival, and its turn has come. Until then, the proxy of an earlier version would report the stall.
+//!
 //! A log server whose full disk has no room for the batch is reported too. The trim that would free space is
 //! queued after that batch, so the next epoch has to continue without that log server.
 //!
@@ -13,30 +16,43 @@
 
 use core::time::Duration;
 
+use common::internal::transfer_time_max;
 use common::message::Stalled;
-use common::{Cx, Endpoint, Time};
+use common::{Cx, Endpoint};
 
 use crate::Proxy;
-use crate::batch::Phase;
+use crate::batch::{Batch, Phase};
 
 impl Proxy {
     /// Reports the roles that block the oldest batch to the leader, at most once per `stall_ms`.
     pub(crate) fn tell_stall(&mut self, cx: &mut Cx<'_>) {
         let patience = Duration::from_millis(cx.knobs.stall_ms);
-        let is_early = cx.now.since(self.stall_told_at) < patience;
+        if self.batches.front().is_some_and(|oldest| self.is_queued(cx, oldest)) {
+            self.queued_at = cx.now;
+        }
+        let is_early = cx.now.since(self.stall_told_at.max(self.queued_at)) < patience;
         if !self.is_serving || is_early {
             return;
         }
-        let waits_for = self.stalled(cx.now, patience);
+        let waits_for = self.stalled(cx, patience);
         if !waits_for.is_empty() {
             self.stall_told_at = cx.now;
             cx.send(self.plan.leader, self.plan.epoch, Stalled { waits_for });
         }
     }
 
+    /// Whether the oldest batch may be waiting for bytes on a link, its own or those of an earlier version.
+    fn is_queued(&self, cx: &Cx<'_>, oldest: &Batch) -> bool {
+        let Some(pair) = oldest.pair else { return false };
+        let has_turn = self.known_committed.max(self.catalog.through()) >= pair.previous;
+        let waited = cx.now.since(oldest.since.max(self.replied_at));
+        (oldest.arrived_at.is_none() || !has_turn)
+            && waited < transfer_time_max(cx.knobs.transaction_bytes_max)
+    }
+
     /// The roles that have kept the oldest batch waiting for longer than `patience`.
-    fn stalled(&self, now: Time, patience: Duration) -> Vec<Endpoint> {
-        let Some(oldest) = self.batches.front() else { return Vec::new() };
+    fn stalled(&self, cx: &Cx<'_>, patience: Duration) -> Vec<Endpoint> {
+        let (now, Some(oldest)) = (cx.now, self.batches.front()) else { return Vec::new() };
         if now.since(oldest.since) < patience {
             return Vec::new();
         }

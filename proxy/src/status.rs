@@ -43,6 +43,19 @@ pub struct ProxyStatus {
     pub round: Option<(u64, usize, usize)>,
 }
 
+/// What holds writers back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Contention {
+    /// Granted and waiting ones.
+    pub reservation_count: usize,
+    /// The requests that are delayed now.
+    pub delayed_count: usize,
+    /// How often a request has waited for a reservation.
+    pub reserved_count: u64,
+    /// How often a throttle has delayed or refused one.
+    pub throttled_count: u64,
+}
+
 /// The state of a batch in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchStatus {
@@ -74,6 +87,17 @@ pub struct LogServerStatus {
 }
 
 impl Proxy {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contention(&self) -> Contention {
+        Contention {
+            reservation_count: self.reservations.count(),
+            delayed_count: self.delays.waiting().count(),
+            reserved_count: self.delays.reserved_count,
+            throttled_count: self.delays.throttled_count,
+        }
+    }
+
     /// Returns the current state.
     #[must_use]
     pub fn status(&self) -> ProxyStatus {

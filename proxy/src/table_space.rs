@@ -26,6 +26,8 @@ pub struct SpaceReport {
     pub full_logs: BTreeMap<NodeId, u64>,
     /// Their compaction is due, and may not fit.
     pub full_tables: BTreeSet<StreamId>,
+    /// The [cost](common::table::write_cost) that each table with a lagging server may take in a second.
+    pub table_rates: BTreeMap<StreamId, u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -39,6 +41,7 @@ pub(crate) struct TableSpace {
 impl Proxy {
     #[doc(hidden)]
     pub fn report_space(&mut self, now: Time, report: SpaceReport) {
+        self.throttles.set_rates(&report.table_rates);
         let space = &mut self.table_space;
         space.report = report;
         while let Some((_, bytes)) = space.admitted.pop_front_if(|of| of.0.plus(REPORT_LAG) < now) {

@@ -9,14 +9,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use common::catalog::{Catalog, Kind};
+use common::catalog::{Catalog, Entry, Kind};
 use common::internal::is_last_floor;
+use common::message::CommitRequest;
 use common::record::{Op, borrowed_records, records};
 use common::retention::{Change, Policy, Subject, Value, is_managed};
 use common::table::{check_record, conflict_key, conflict_key_end};
 use common::{Code, Cx, KeyRange, Knobs, LogBug, RangeEnd, Ranges, Refusal, StreamId};
 
 use crate::batch::Transaction;
+use crate::schemas::sections;
 
 /// Checks a validated transaction whose streams are all known, and adds the missing write ranges.
 pub(crate) fn enforce(
@@ -24,31 +26,49 @@ pub(crate) fn enforce(
     catalog: &Catalog,
     transaction: &mut Transaction,
 ) -> Result<(), Refusal> {
-    let Transaction { request, definitions, .. } = transaction;
-    let kind = |stream| {
-        let created = || Some(definitions.iter().find(|entry| entry.stream == stream)?.kind);
-        catalog.kind(stream).or_else(created).unwrap_or_default()
-    };
-    let (mut start, mut writes) = (0, TableWrites::default());
-    for section in &request.sections {
-        let bytes = section.bytes as usize;
-        let encoded = || request.payload.slice(start, bytes).expect("the request is validated");
-        if section.stream == StreamId::RETENTION {
-            check_retention(&encoded(), catalog, kind)?;
-        } else if kind(section.stream) == Kind::Table {
-            writes.add(cx.knobs, section.stream, &encoded())?;
-        } else if kind(section.stream) == Kind::Internal && request.writes.is_empty() {
+    let Transaction { request, definitions, prepared, .. } = transaction;
+    let kind = |stream| kind_of(catalog, definitions, stream).unwrap_or_default();
+    let mut has_tables = false;
+    for (stream, encoded) in sections(request) {
+        match kind(stream) {
+            _ if stream == StreamId::RETENTION => check_retention(&encoded(), catalog, kind)?,
+            Kind::Table => has_tables = true,
             // Millrace's own writers always declare a write range.
-            let detail =
-                format!("{} is an internal stream; only Millrace writes to it", section.stream);
-            return Err(Refusal::new(Code::SystemStream, detail));
+            Kind::Internal if request.writes.is_empty() => {
+                let detail = format!("{stream} is an internal stream; only Millrace writes to it");
+                return Err(Refusal::new(Code::SystemStream, detail));
+            }
+            _ => {}
         }
-        start += bytes;
     }
-    if !cx.knobs.plants.is_active_in_log(LogBug::TableWritesUndeclared) {
-        writes.merge_into(&mut request.writes);
+    if !has_tables {
+        return Ok(());
+    }
+    let known = prepared.as_mut().and_then(|of| of.table_writes.take());
+    let is_table = |stream| kind(stream) == Kind::Table;
+    let missing = known.unwrap_or_else(|| missing_writes(cx.knobs, request, is_table))?;
+    if !missing.is_empty() && !cx.knobs.plants.is_active_in_log(LogBug::TableWritesUndeclared) {
+        request.writes = Ranges::from_ranges(request.writes.iter().chain(missing.iter()));
     }
     Ok(())
+}
+
+pub(crate) fn kind_of(catalog: &Catalog, definitions: &[Entry], stream: StreamId) -> Option<Kind> {
+    let created = || Some(definitions.iter().find(|entry| entry.stream == stream)?.kind);
+    catalog.kind(stream).or_else(created)
+}
+
+/// Checks the rows of a validated request, and returns the write ranges that it lacks for them.
+pub(crate) fn missing_writes(
+    knobs: &Knobs,
+    request: &CommitRequest,
+    is_table: impl Fn(StreamId) -> bool,
+) -> Result<Ranges, Refusal> {
+    let mut writes = TableWrites::default();
+    for (table, encoded) in sections(request).filter(|(stream, _)| is_table(*stream)) {
+        writes.add(knobs, table, &encoded())?;
+    }
+    Ok(writes.without(&request.writes))
 }
 
 #[derive(Default)]
@@ -61,13 +81,12 @@ impl TableWrites {
     fn add(&mut self, knobs: &Knobs, table: StreamId, encoded: &[u8]) -> Result<(), Refusal> {
         let mut writes_whole_table = false;
         for record in borrowed_records(encoded).flatten() {
-            let key = conflict_key(table, record.key);
             check_record(knobs, table, &record)?;
             // A bulk load costs the resolvers one range instead of being refused.
             writes_whole_table |=
                 record.op == Op::Append || self.keys.len() as u64 >= knobs.transaction_ranges_max;
             if !writes_whole_table {
-                self.keys.insert(key);
+                self.keys.insert(conflict_key(table, record.key));
             }
         }
         if writes_whole_table {
@@ -76,21 +95,24 @@ impl TableWrites {
         Ok(())
     }
 
-    fn merge_into(mut self, declared: &mut Ranges) {
+    fn without(mut self, declared: &Ranges) -> Ranges {
         if !self.keys.is_empty() {
             for range in declared.iter().filter(|range| !range.is_empty()) {
                 self.keys.remove(range.begin);
             }
         }
+        for (begin, end) in &self.whole_tables {
+            self.keys.extract_if(begin.clone()..end.clone(), |_| true).for_each(drop);
+        }
         if self.keys.is_empty() && self.whole_tables.is_empty() {
-            return;
+            return Ranges::default();
         }
         let keys = self.keys.iter().map(|key| KeyRange::point(key));
         let tables = self
             .whole_tables
             .iter()
             .map(|(begin, end)| KeyRange { begin, end: RangeEnd::Before(end) });
-        *declared = Ranges::from_ranges(declared.iter().chain(keys).chain(tables));
+        Ranges::from_ranges(keys.chain(tables))
     }
 }
 

@@ -15,13 +15,15 @@ use std::collections::BTreeMap;
 use common::internal::{Feature, FeatureLevel};
 use common::message::ClusterView;
 use common::wire::{
-    APPEND_BATCH_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL, PROTOCOL_MIN, ROWS_PROTOCOL,
+    APPEND_BATCH_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL, PROTOCOL_MIN,
+    RESERVATION_PROTOCOL, ROWS_PROTOCOL,
 };
 use common::{
     Backoff, Class, Code, DequeMap, Endpoint, Epoch, NodeId, Peer, Prng, Refusal, RequestId, Role,
     StreamId, placement,
 };
 
+use super::commit::upload::Uploads;
 use super::ids::Key;
 
 /// The start of the number range for requests other than commits.
@@ -41,6 +43,7 @@ struct Link {
     batching: Batching,
     protocol: u16,
     channels: BTreeMap<Role, Channel>,
+    uploads: Uploads,
 }
 
 impl Link {
@@ -108,6 +111,7 @@ impl Cluster {
             batching: Batching::None,
             protocol: PROTOCOL_MIN,
             channels: BTreeMap::new(),
+            uploads: Uploads::default(),
         };
         self.certificate_refusal = None;
         let old = self.links.insert(peer.node, link);
@@ -301,6 +305,16 @@ impl Cluster {
         let replicas_min = usize::from(view.replication).saturating_sub(view.absent.len()).max(1);
         let needed = (view.log_servers.len() + 1).saturating_sub(replicas_min).max(1);
         Some((view.log_servers.iter().copied().filter(|at| self.reaches(*at)).collect(), needed))
+    }
+
+    pub(super) fn takes_reservations(&self) -> bool {
+        self.links.values().all(|link| link.protocol >= RESERVATION_PROTOCOL)
+    }
+
+    /// `None` for a node of a release that takes neither probes nor repeated commits.
+    pub(super) fn uploads(&mut self, node: NodeId) -> Option<&mut Uploads> {
+        let link = self.links.get_mut(&node).filter(|of| of.protocol >= RESERVATION_PROTOCOL)?;
+        Some(&mut link.uploads)
     }
 
     /// The epoch's first proxy that is connected.

@@ -49,6 +49,7 @@ pub(super) mod give_up;
 mod merge;
 mod open_writes;
 pub(super) mod state;
+pub(super) mod upload;
 mod written_keys;
 
 use core::time::Duration;
@@ -235,12 +236,13 @@ impl Session {
         }
         let request = commit.request(number, answered_below);
         let wait = Duration::from_millis(cx.knobs.retransmit_ms);
-        let sent = Sent { proxy, number, answered_below, epoch, since: cx.now, wait };
+        let probe = self.upload(cx, (proxy, epoch), request);
+        let commit = self.commits.get_mut(&key).expect("the caller has looked it up");
+        let sent = Sent { proxy, number, answered_below, epoch, since: cx.now, wait, probe };
         commit.phase = if is_fence { Phase::FenceSent(sent) } else { Phase::Sent(sent) };
         commit.refusal = None;
         commit.fenced |= is_fence;
         commit.is_in_doubt |= is_fence;
-        cx.send(proxy, epoch, request);
         self.wake_sent(cx, key);
     }
 
@@ -291,6 +293,10 @@ impl Session {
             return;
         };
         if cx.now.since(sent.since) >= patience(cx, commit) {
+            if self.awaits_upload(cx, key, sent) {
+                return;
+            }
+            let commit = self.commits.get_mut(&key).expect("it was sent");
             let settled = self.cluster.settle_commit(sent.proxy, sent.number);
             assert_eq!(settled, Some(key), "{} of {:?} was outstanding", sent.number, sent.proxy);
             commit.timeouts += 1;
@@ -381,7 +387,13 @@ impl Session {
             (false, _) if epoch > sent.epoch && self.commits[&key].request.id.is_some() => {
                 self.handle_lost(cx, vec![key]);
             }
-            (false, outcome) => self.settle(cx, key, sent, outcome),
+            (false, outcome) => {
+                // After a refusal that names no delay, the proxy may not have the records.
+                if !matches!(&outcome, CommitOutcome::Refused(of) if of.retry_after_ms == 0) {
+                    self.note_failed_upload(cx, key, sent);
+                }
+                self.settle(cx, key, sent, outcome);
+            }
         }
     }
 

@@ -54,6 +54,7 @@ mod lane;
 mod operation;
 mod pull;
 pub(crate) mod request;
+mod reservation;
 pub(crate) mod results;
 mod retention;
 mod shared_read;
@@ -462,6 +463,9 @@ impl Session {
                     reply.version = self.last_read.1;
                 }
                 self.handle_answer(cx, reply.request, reply.into());
+            }
+            Message::CommitProbeReply(reply) => {
+                self.handle_upload_probe(cx, from.node, reply.token)
             }
             Message::Pulling(pulling) => self.handle_pulling(cx, pulling),
             other => {

@@ -369,7 +369,7 @@ impl Session {
     }
 
     /// Ends a request, and passes its outcome to its owner.
-    fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
+    pub(super) fn deliver(&mut self, cx: &mut Cx<'_>, key: Key, reply: Reply) {
         let Request { owner, ask, rotation, .. } =
             self.forget_request(key).expect("a request is answered once");
         if matches!(ask, Ask::Rows(_)) {
@@ -388,6 +388,7 @@ impl Session {
                     }
                     Reply::Message(Message::ClusterView(view)) => Ok(Response::Cluster(*view)),
                     Reply::Message(Message::Rows(rows)) => Ok(Response::Rows(rows)),
+                    Reply::Message(Message::Reserved(_)) => Ok(Response::Retained),
                     Reply::Message(Message::Joined(joined)) => Ok(Response::Joined(joined.node)),
                     Reply::Message(Message::MemberChanged(_)) => Ok(Response::MemberChanged),
                     Reply::Message(Message::StatusReply(reply)) => Ok(Response::Status(reply.json)),
@@ -410,7 +411,7 @@ impl Session {
             .iter()
             .filter(|(_, request)| match request.target {
                 Some(target) => {
-                    let is_proxy = matches!(request.ask, Ask::ReadVersion);
+                    let is_proxy = matches!(request.ask, Ask::ReadVersion | Ask::Reserve { .. });
                     !self.cluster.reaches(target) || (is_proxy && !self.cluster.serves(target))
                 }
                 None => false,

@@ -92,3 +92,10 @@ pub fn check_record(knobs: &Knobs, table: StreamId, record: &RecordRef<'_>) -> R
     }
     Ok(())
 }
+
+/// What records cost a table's server: their bytes, and 200 more for each.
+#[doc(hidden)]
+#[must_use]
+pub const fn write_cost(record_count: u64, bytes: u64) -> u64 {
+    bytes + 200 * record_count
+}

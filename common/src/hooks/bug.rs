@@ -137,6 +137,9 @@ bugs! {
     CopyAccepted "N05" "A node does not compare its address with the register." ["I36.copy"],
     RegisterCopyUnstored "N06" "Only the register has the cluster's settings." ["I37.rebuilt"],
     StoppedMembersIgnored "N07" "A leader shortens a setting while a member is stopped." ["I37.grace"],
+    ChecksOnMainThread "L12" "A node checks a large commit's records on its main thread." ["O22.epochs"],
+    UploadTimesOut "L13" "A client times out a commit that is still arriving." ["O22.finish" "O20.bytes"],
+    BlindWritersUnbound "L14" "A reservation holds back only the writers that have read." ["O22.finish"],
 }
 
 bugs! {

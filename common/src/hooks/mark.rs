@@ -341,4 +341,8 @@ marks! {
     BatchWithReadsCommitted "client.batch_with_reads_committed" Common,
     /// A transaction was sent again, because another one of its batch had a conflict.
     BatchSplitByConflict "client.batch_split_by_conflict" Common,
+    /// A writer waited for another transaction's reservation.
+    WriterAwaitedReservation "proxy.writer_awaited_reservation" Rare,
+    /// A large commit came again without its records, and the proxy had them.
+    CommitRepeated "proxy.commit_repeated" Rare,
 }

@@ -32,6 +32,7 @@ impl Message {
             Self::AppendBatch(batch) => Some(&batch.request),
             Self::CommitBatch(batch) => Some(&batch.request),
             Self::KafkaCommit(commit) => Some(&commit.request),
+            Self::RepeatCommit(repeat) => Some(&repeat.request),
             _ => None,
         }
     }

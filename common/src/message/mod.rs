@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! client  --Commit, ReadVersion--> proxy      --CommitReply, ReadVersionReply--> client
+//! client  --Reserve, EndReservation--> proxy  --Reserved--> client
 //! proxy   --VersionRequest--> sequencer       --VersionReply--> proxy
 //! proxy   --Resolve, Settle--> resolver       --Resolved--> proxy
 //! sequencer --FindLoad, FindCut--> resolver   --Load, Cut--> sequencer
@@ -56,6 +57,8 @@ mod pipeline;
 mod profile;
 mod recovery;
 mod repair;
+pub(crate) mod repeat_commit;
+pub(crate) mod reserve;
 mod rows;
 
 pub use append_batch::AppendBatch;
@@ -99,6 +102,10 @@ pub use recovery::{
     ResolverShare, Serve, Serving, Stalled,
 };
 pub use repair::{FetchBlock, FetchedBlock};
+#[doc(hidden)]
+pub use repeat_commit::RepeatCommit;
+#[doc(hidden)]
+pub use reserve::{EndReservation, Reserve, Reserved};
 pub use rows::{ReadRows, Row, RowQuery, Rows};
 
 use bytes::Bytes;
@@ -280,6 +287,10 @@ messages! {
     201 KafkaCommit Commit boxed,
     210 CommitBatch Commit boxed,
     220 NodeView Control boxed,
+    221 Reserve Commit boxed,
+    222 Reserved Commit,
+    223 EndReservation Commit,
+    224 RepeatCommit Commit boxed,
 }
 
 impl Message {
@@ -302,6 +313,7 @@ impl Message {
             Self::CatalogExcerpt(reply) => reply.request,
             Self::Changes(reply) => reply.request,
             Self::LedgerExcerpt(reply) => reply.request,
+            Self::Reserved(reply) => reply.request,
             Self::Refused(reply) => reply.request,
             _ => return None,
         })

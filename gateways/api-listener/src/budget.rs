@@ -1,5 +1,6 @@
 //! Counts the memory of requests and of responses that are not sent yet.
 
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -7,11 +8,13 @@ use std::sync::{Arc, Mutex};
 use api::{Caller, Permission};
 use bytes::Bytes;
 use common::Refusal;
+use millrace_client::gateway::Reservation;
 use millrace_client::{Code, Error, Result};
 
 use crate::shortage::{Backlog, Shortage, Unsent};
 
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
+const RESERVATIONS_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Counts>);
@@ -22,6 +25,8 @@ struct Counts {
     node_bytes_max: usize,
     shortage: Arc<Shortage>,
     backlog: Backlog,
+    /// The latest ones of a connection, which end soon after it.
+    reservations: Mutex<VecDeque<Reservation>>,
 }
 
 /// Counts until it is dropped.
@@ -39,8 +44,14 @@ struct Charged {
 impl Budget {
     pub(super) fn new(node_bytes_max: usize, shortage: Arc<Shortage>) -> Self {
         Self(
-            Counts { used: <_>::default(), node_bytes_max, shortage, backlog: <_>::default() }
-                .into(),
+            Counts {
+                used: <_>::default(),
+                node_bytes_max,
+                shortage,
+                backlog: <_>::default(),
+                reservations: <_>::default(),
+            }
+            .into(),
         )
     }
 
@@ -50,6 +61,7 @@ impl Budget {
             node_bytes_max: self.0.node_bytes_max,
             shortage: self.0.shortage.clone(),
             backlog: Backlog::default(),
+            reservations: Mutex::default(),
         }))
     }
 
@@ -138,6 +150,14 @@ impl Caller for Metered {
 
     fn count_stored(&self, bytes: usize) {
         self.0.count_stored(bytes);
+    }
+
+    fn keep_reservation(&self, reservation: Reservation) {
+        let mut all = self.2.0.0.reservations.lock().expect("nothing panics with the lock");
+        if all.len() == RESERVATIONS_MAX {
+            all.pop_front();
+        }
+        all.push_back(reservation);
     }
 
     fn reserve(&self, bytes: usize) -> Result<()> {

@@ -24,6 +24,9 @@ pub trait Caller: Send + Sync {
 
     /// Counts what a call stores beside its request against the write quota.
     fn count_stored(&self, _bytes: usize) {}
+
+    /// Keeps a reservation until the caller disconnects.
+    fn keep_reservation(&self, _reservation: millrace_client::gateway::Reservation) {}
 }
 
 /// Each has the name of a stream, unless it says otherwise.

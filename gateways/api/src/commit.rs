@@ -66,7 +66,7 @@ impl Gateway {
             latest = self.db.latest_version().await?;
         }
         let took = Duration::from_micros(latest.0.saturating_sub(read_version.0));
-        // As in the SDKs, only a table's writers can make others pause.
+        // As in the SDKs, only a table's writers can make others wait.
         let writable = ranges
             .iter()
             .filter(|of| !token.is_empty() && caller.allows(Permission::Write(&of.table)));
@@ -94,7 +94,7 @@ impl Gateway {
         let refusal = WriteResponse { reason, retry_token: attempt.token(), ..<_>::default() };
         let decided = self.decide_once(row, |_| core::future::ready(Ok(refusal.clone()))).await?;
         if decided.value.1.is_none() {
-            Box::pin(attempt.wait()).await;
+            Box::pin(attempt.wait()).await.into_iter().for_each(|of| caller.keep_reservation(of));
         }
         Ok(decided)
     }

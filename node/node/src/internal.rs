@@ -16,7 +16,7 @@ use common::{
     Time, WallTime,
 };
 
-pub use proxy::internal::SpaceReport;
+pub use proxy::internal::{Prepared, SpaceReport, prepare, request_to_prepare};
 pub use sequencer::leader::LogSize;
 
 pub use crate::identity::{Identity, check_feature_level};
@@ -85,6 +85,11 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
             node.with_log_server(s, |log_server, cx| log_server.shut_down(cx));
         }
         Input::Message(envelope) => node.route(s, envelope),
+        Input::Prepared(envelope, prepared) => {
+            node.prepared = Some(prepared);
+            node.route(s, envelope);
+            node.prepared = None;
+        }
         Input::Timer(key) => node.handle_timer(s, key),
         Input::Disk(completion) => {
             node.disk_latency.complete(s.now, completion.id);
@@ -144,6 +149,8 @@ pub enum Input {
     /// Makes accepted writes durable and closes the log. The node then halts with the reason `stopped`.
     ShutDown,
     Message(Envelope),
+    /// A commit of one transaction, with the result of [`prepare`].
+    Prepared(Envelope, Box<Prepared>),
     Timer(TimerKey),
     Disk(DiskCompletion),
     Register(RegisterAnswer),

@@ -105,6 +105,8 @@ pub struct Node {
     watchers: BTreeSet<Endpoint>,
     /// The id scopes of the connected clients that have chosen idempotency ids.
     id_scopes: BTreeMap<Peer, IdScope>,
+    /// The checks of the request being routed.
+    prepared: Option<Box<internal::Prepared>>,
     copied_bytes: u64,
     /// `None` under a shell that cannot store the cluster record.
     identity: Option<identity::Identity>,
@@ -143,6 +145,7 @@ impl Node {
             outputs: Vec::new(),
             watchers: BTreeSet::new(),
             id_scopes: BTreeMap::new(),
+            prepared: None,
             copied_bytes: 0,
             identity: None,
             cluster: String::new(),

@@ -15,7 +15,7 @@ use common::{
 use proxy::Proxy;
 
 use crate::Node;
-use crate::internal::{Action, Context, SpaceReport};
+use crate::internal::{Action, Context, Prepared, SpaceReport};
 
 /// What an event or open request adds to the load, beside its records.
 const EVENT_BYTES: u64 = 4 << 10;
@@ -30,10 +30,18 @@ pub struct ProxyJob {
     me: Endpoint,
     epoch: Epoch,
     proxy: Box<Proxy>,
-    events: Vec<(Event, IdScope)>,
+    events: Vec<ProxyEvent>,
     clocks: (Time, WallTime),
     rng: Prng,
     outputs: Vec<Output>,
+}
+
+/// An event, with what the shell knows of its request.
+#[derive(Clone, Debug)]
+pub(crate) struct ProxyEvent {
+    pub(crate) event: Event,
+    pub(crate) scope: IdScope,
+    pub(crate) prepared: Option<Box<Prepared>>,
 }
 
 /// A proxy of this node.
@@ -41,7 +49,7 @@ pub struct ProxyJob {
 pub(crate) struct HostedProxy {
     /// `None` while a job has it.
     proxy: Option<Box<Proxy>>,
-    queue: Vec<(Event, IdScope)>,
+    queue: Vec<ProxyEvent>,
     queued_bytes: u64,
     replica_shortage: Option<Refusal>,
 }
@@ -133,10 +141,15 @@ impl ProxyJob {
         let (now, wall) = self.clocks;
         let mut cx =
             Cx { now, wall, knobs, rng: &mut self.rng, me: self.me, out: &mut self.outputs };
-        for (event, scope) in self.events.drain(..) {
-            self.proxy.set_id_scope(scope);
-            self.proxy.step(&mut cx, event);
-        }
+        self.events.drain(..).for_each(|event| event.step(&mut cx, &mut self.proxy));
+    }
+}
+
+impl ProxyEvent {
+    fn step(self, cx: &mut Cx<'_>, proxy: &mut Proxy) {
+        proxy.set_id_scope(self.scope);
+        proxy.set_prepared(self.prepared);
+        proxy.step(cx, self.event);
     }
 }
 
@@ -151,27 +164,18 @@ impl HostedProxy {
         }
     }
 
-    pub(crate) fn step(
-        &mut self,
-        cx: &mut Cx<'_>,
-        event: Event,
-        scope: IdScope,
-        job_bytes_min: Option<u64>,
-    ) {
+    pub(crate) fn step(&mut self, cx: &mut Cx<'_>, event: ProxyEvent, job_bytes_min: Option<u64>) {
         let is_light = |proxy: &Proxy| {
             job_bytes_min.is_none_or(|min| {
                 let (count, bytes) = proxy.load();
-                count as u64 * EVENT_BYTES + bytes + load_bytes(&event) < min
+                count as u64 * EVENT_BYTES + bytes + load_bytes(&event.event) < min
             })
         };
         match &mut self.proxy {
-            Some(proxy) if self.queue.is_empty() && is_light(proxy) => {
-                proxy.set_id_scope(scope);
-                proxy.step(cx, event);
-            }
+            Some(proxy) if self.queue.is_empty() && is_light(proxy) => event.step(cx, proxy),
             _ => {
-                self.queued_bytes += load_bytes(&event);
-                self.queue.push((event, scope));
+                self.queued_bytes += load_bytes(&event.event);
+                self.queue.push(event);
             }
         }
     }

@@ -170,7 +170,7 @@ impl Node {
         let proxies = self.present_proxies();
         proxies
             .map(|proxy| {
-                let status = proxy.status();
+                let (status, contention) = (proxy.status(), proxy.contention());
                 let batches = status
                     .batches
                     .iter()
@@ -191,6 +191,10 @@ impl Node {
                     pending_bytes: status.bytes,
                     gathering: status.gathering_count,
                     waiting_for_catalog: status.catalog_waiting_count,
+                    reservations: contention.reservation_count,
+                    delayed: contention.delayed_count,
+                    delayed_by_reservations: contention.reserved_count,
+                    throttled: contention.throttled_count,
                     catalog_through: status.catalog_through.0,
                     settlements_unconfirmed: status.unconfirmed_count,
                     known_committed: status.known_committed.0,

@@ -11,6 +11,7 @@ use proxy::internal::CatalogServer;
 use sequencer::leader::Leader;
 
 use crate::internal::{Action, Context};
+use crate::proxy_jobs::ProxyEvent;
 use crate::{CATALOG, CONTINUE, LOCAL_MESSAGES_MAX, Node, TimerKey};
 
 impl Node {
@@ -281,7 +282,8 @@ impl Node {
                         Event::Message { from, .. } => self.id_scopes.get(&from.peer()).copied(),
                         _ => None,
                     };
-                    proxy.step(&mut cx, event, scope.unwrap_or_default(), self.job_bytes_min);
+                    let (scope, prepared) = (scope.unwrap_or_default(), self.prepared.take());
+                    proxy.step(&mut cx, ProxyEvent { event, scope, prepared }, self.job_bytes_min);
                 }
             }
             Role::Resolver(index) => {
@@ -339,6 +341,10 @@ const fn is_for_clients(message: &Message) -> bool {
             | Message::AppendBatch(_)
             | Message::CommitBatch(_)
             | Message::KafkaCommit(_)
+            | Message::RepeatCommit(_)
+            | Message::CommitProbe(_)
+            | Message::Reserve(_)
+            | Message::EndReservation(_)
             | Message::ReadVersionRequest(_)
             | Message::Pull(_)
             | Message::FindChanges(_)
@@ -364,6 +370,7 @@ pub const fn request_of(message: &Message) -> RequestId {
     }
     match message {
         Message::ReadVersionRequest(request) => request.request,
+        Message::Reserve(request) => request.request,
         Message::Pull(request) => request.request,
         Message::FindChanges(request) => request.request,
         Message::Trim(request) => request.request,

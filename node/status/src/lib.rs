@@ -74,6 +74,10 @@ objects! {
         connections: usize,
         network: Network,
         proxy_threads: ProxyThreads,
+        /// Of the main thread, within the last one to two minutes.
+        longest_step_us: u64,
+        /// The served tables that have fallen behind their writers lately.
+        lagging_tables: Vec<LaggingTable> [summary],
         answers_waiting_bytes: usize,
         health: Option<Health>,
         process: Process,

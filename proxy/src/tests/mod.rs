@@ -3,6 +3,7 @@
 
 mod cases;
 mod catalog_server;
+mod contention;
 mod deletion;
 mod lanes;
 mod log;
@@ -10,6 +11,7 @@ mod outcomes;
 mod random;
 mod schemas;
 mod tables;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -19,7 +19,7 @@ use futures_util::future::{BoxFuture, Either, select};
 use crate::catalog::CatalogCache;
 use crate::consume::Subscriptions;
 use crate::gateway::RowSource;
-use crate::retry::{Combiner, NewIds, Queues, Requests};
+use crate::retry::{Combiner, NewIds, Queues};
 use crate::table::{ReadVersions, Table};
 use crate::{Error, Result, lock};
 
@@ -79,7 +79,6 @@ pub(crate) struct Shared {
     pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) reader_files_bytes: AtomicU64,
-    pub(crate) requests: Requests,
     pub(crate) row_source: Mutex<Option<RowSource>>,
 }
 
@@ -107,7 +106,6 @@ impl Database {
             new_ids: Mutex::default(),
             subscriptions: Subscriptions::default(),
             reader_files_bytes: AtomicU64::default(),
-            requests: Requests::default(),
             row_source: Mutex::default(),
         })))
     }

@@ -18,7 +18,7 @@ pub use common::internal::{
 pub use common::schema::{Collation, row_id};
 
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
-pub use crate::retry::{Combiner, DirectAttempt, RemoteAttempt};
+pub use crate::retry::{Combiner, DirectAttempt, Losses, RemoteAttempt, Reservation};
 pub use crate::schema::new_typed;
 pub use crate::table::add_each;
 pub use crate::transaction::ReadRange;

@@ -343,8 +343,8 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Prints the versions after `from` through `until`, or up to `--limit`. It needs neither read versions nor
-    /// the ledger, so it also reads system streams and damaged clusters.
+    /// Prints the versions after `from` through `until`, or up to `--limit`. It needs neither read versions
+    /// nor the ledger, so it also reads system streams and damaged clusters.
     async fn print_range(
         &mut self,
         streams: Vec<StreamId>,

@@ -107,7 +107,7 @@ async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
 }
 
 impl Table {
-    /// A consumer has given the table up if it has passed the deletion in another stream, without this cursor.
+    /// A consumer has given the table up if it has passed the deletion in another stream, but not here.
     /// None could read a record in the deletion's version.
     fn is_held_by<'a>(
         &self,

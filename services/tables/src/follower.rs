@@ -1,6 +1,6 @@
 //! Keeps one table's rows up to date, from its snapshot and its stream.
 
-use core::cell::RefCell;
+use core::cell::{RefCell, RefMut};
 use core::convert::Infallible;
 use core::pin::pin;
 use core::time::Duration;
@@ -9,6 +9,7 @@ use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
 use client::{Error, Pulled, RecordRun};
 use common::catalog::{Fork, Kind};
 use common::internal::Selector;
+use common::table::write_cost;
 use common::{Code, StreamId, Version};
 use futures_channel::mpsc;
 use futures_util::StreamExt;
@@ -44,6 +45,7 @@ impl Follower<'_> {
             let (code, table) = (error.code(), || self.table.borrow_mut());
             table().rows = None;
             table().damage = None;
+            table().lag.has_backlog = false;
             if clock.now() > began + RETRY_MAX {
                 reload_pause = RETRY_MIN;
             }
@@ -112,7 +114,7 @@ impl Follower<'_> {
                     if pulled.through < new_through {
                         self.shared.store.check_space()?;
                     }
-                    self.apply(&pulled)?;
+                    self.apply(&pulled).await?;
                     // Until then, the reader keeps wanting it.
                     if pulled.through >= asked {
                         asked = Version::ZERO;
@@ -173,33 +175,54 @@ impl Follower<'_> {
         Ok([session.log_id().await?.ok_or_else(|| self.unknown())?, fork])
     }
 
-    fn apply(&self, pulled: &Pulled) -> Result<(), Error> {
-        let Table { rows, through, .. } = &mut *self.table.borrow_mut();
-        assert_eq!(pulled.after, *through, "changes continue at the version of the rows");
-        let rows = rows.as_mut().expect("they are loaded");
+    async fn apply(&self, pulled: &Pulled) -> Result<(), Error> {
+        let through = self.table.borrow().through;
+        assert_eq!(pulled.after, through, "changes continue at the version of the rows");
+        let mut bytes = 0;
         for batch in &pulled.batches {
-            batch.runs().try_for_each(|run| rows.apply(&run, self.shared.db.clock().now()))?;
-            rows.apply_pending_delete();
+            for run in batch.runs() {
+                bytes += run.encoded.len() as u64;
+                self.apply_run(&run).await?;
+            }
+            self.rows().end_version();
         }
-        *through = pulled.through;
+        let mut table = self.table.borrow_mut();
+        table.lag.has_backlog = bytes >= PULL_BYTES_MAX / 2;
+        table.through = pulled.through;
         Ok(())
     }
 
+    /// The rows of one transaction can take twenty times its size, so they may be stored in parts.
+    async fn apply_run(&self, run: &RecordRun) -> Result<(), Error> {
+        let (now, kept_bytes) = (self.shared.db.clock().now(), self.shared.bytes_per_table());
+        for record in run.records() {
+            self.rows().apply(run, &record?.1, now)?;
+            if self.rows().is_overfull(kept_bytes) {
+                self.table.borrow_mut().lag.has_backlog = true;
+                self.store(None).await?;
+            }
+        }
+        self.table.borrow_mut().lag.cost += write_cost(run.count.into(), run.encoded.len() as u64);
+        Ok(())
+    }
+
+    fn rows(&self) -> RefMut<'_, VersionedRows> {
+        RefMut::map(self.table.borrow_mut(), |table| table.rows.as_mut().expect("they are loaded"))
+    }
+
     async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
-        let store = || {
-            let mut table = self.table.borrow_mut();
-            let rows = table.rows.as_mut().expect("they are loaded");
-            rows.store(arrived_before, self.shared.bytes_per_table())
-        };
+        let store = || self.rows().store(arrived_before, self.shared.bytes_per_table());
         wait_for_room(self.shared, store).await
     }
 
     /// Their files must not take the log's reserve.
     fn end_scans(&self) {
-        let mut table = self.table.borrow_mut();
-        let scans = &mut table.rows.as_mut().expect("they are loaded").scans;
         let has_space = self.shared.store.check_space().is_ok();
-        scans.expire(if has_space { self.shared.db.clock().now() } else { Duration::MAX });
+        self.rows().scans.expire(if has_space {
+            self.shared.db.clock().now()
+        } else {
+            Duration::MAX
+        });
     }
 
     fn unknown(&self) -> Error {
@@ -222,7 +245,10 @@ impl SnapshotSink for Loader<'_> {
 
     async fn extend(&mut self, runs: &[RecordRun]) -> Result<(), Error> {
         self.shared.store.check_space()?;
-        runs.iter().try_for_each(|run| self.rows.apply(run, Duration::ZERO))?;
+        for run in runs {
+            run.records()
+                .try_for_each(|record| self.rows.apply(run, &record?.1, Duration::ZERO))?;
+        }
         wait_for_room(self.shared, || self.rows.store(None, self.shared.bytes_per_table())).await
     }
 

@@ -14,6 +14,7 @@ mod deadlines;
 mod engine;
 mod expiry;
 mod follower;
+mod lag;
 mod recent;
 mod rows;
 mod scans;
@@ -23,5 +24,6 @@ mod ttl;
 
 pub use engine::{Engine, Entries, Snapshot, Store, Write};
 pub use expiry::Expirer;
+pub use lag::Lag;
 pub use server::{Settings, TableServer};
 pub use ttl::TtlExpirer;

@@ -16,6 +16,7 @@ use client::internal::{EmptyRanges, Scanned};
 use client::{Error, RecordRun};
 use common::internal::change::Change;
 use common::message::{Row, RowQuery, Rows};
+use common::record::RecordRef;
 use common::table::BOUND_BYTES_MAX;
 use common::{Code, Position, Version};
 
@@ -40,6 +41,8 @@ pub(crate) struct VersionedRows {
     pub(crate) floor: Version,
     /// A snapshot is being applied, so the engine cannot be resumed from.
     is_in_snapshot: bool,
+    /// More of its records may follow.
+    open_version: Option<Version>,
     recent: RecentChanges,
     empty_ranges: EmptyRanges,
     /// The previous record, if it is a delete. It waits, because only a partial put after it needs the row.
@@ -62,6 +65,7 @@ impl VersionedRows {
             state_prefix,
             floor: Version(floor.unwrap_or(0)),
             is_in_snapshot: false,
+            open_version: None,
             recent: RecentChanges::default(),
             empty_ranges: EmptyRanges::default(),
             pending_delete: None,
@@ -102,42 +106,49 @@ impl VersionedRows {
         query.take(EmptyRanges::scan(empty_ranges, query.clone(), at, source))
     }
 
-    /// Applies the next records, as a `client::View` does.
-    pub(crate) fn apply(&mut self, run: &RecordRun, now: Duration) -> Result<(), Error> {
-        for record in run.records() {
-            let (_, record) = record?;
-            if record.key.len() >= BOUND_BYTES_MAX {
-                let detail = format!("nodes serve only keys below {BOUND_BYTES_MAX} bytes");
-                return Err(Error::new(Code::Unsupported, detail));
+    /// Applies the next record, as a `client::View` does.
+    pub(crate) fn apply(
+        &mut self,
+        run: &RecordRun,
+        record: &RecordRef<'_>,
+        now: Duration,
+    ) -> Result<(), Error> {
+        if record.key.len() >= BOUND_BYTES_MAX {
+            let detail = format!("nodes serve only keys below {BOUND_BYTES_MAX} bytes");
+            return Err(Error::new(Code::Unsupported, detail));
+        }
+        self.open_version = Some(run.position.version);
+        let change = Change::of(record);
+        let is_partial = matches!(change, Change::PartialPut { .. });
+        let deleted = match self.pending_delete.clone().filter(|_| is_partial) {
+            Some((key, ..)) => self.current(&key)?.map(|value| (key, value)),
+            None => None,
+        };
+        self.apply_pending_delete();
+        match change {
+            Change::PartialPut { key, partial, .. } => {
+                let row = partial.complete(deleted, self.current(&run.encoded.slice_ref(key))?);
+                self.change(key, run.position, Some(&row), now);
             }
-            let change = Change::of(&record);
-            let is_partial = matches!(change, Change::PartialPut { .. });
-            let deleted = match self.pending_delete.clone().filter(|_| is_partial) {
-                Some((key, ..)) => self.current(&key)?.map(|value| (key, value)),
-                None => None,
-            };
-            self.apply_pending_delete();
-            match change {
-                Change::PartialPut { key, partial, .. } => {
-                    let row = partial.complete(deleted, self.current(&run.encoded.slice_ref(key))?);
-                    self.change(key, run.position, Some(&row), now);
-                }
-                Change::Put { key, row, .. } => self.change(key, run.position, Some(row), now),
-                Change::Delete { key } => {
-                    self.pending_delete = Some((run.encoded.slice_ref(key), run.position, now))
-                }
-                Change::Truncate => self.truncate(run.position.version)?,
-                Change::Event(_) => {}
+            Change::Put { key, row, .. } => self.change(key, run.position, Some(row), now),
+            Change::Delete { key } => {
+                self.pending_delete = Some((run.encoded.slice_ref(key), run.position, now))
             }
+            Change::Truncate => self.truncate(run.position.version)?,
+            Change::Event(_) => {}
         }
         Ok(())
     }
 
-    /// Must end each version: a row moves to another key only within one.
-    pub(crate) fn apply_pending_delete(&mut self) {
-        if let Some((key, position, arrived)) = self.pending_delete.take() {
-            self.change(&key, position, None, arrived);
-        }
+    /// A row moves to another key only within one version.
+    pub(crate) fn end_version(&mut self) {
+        self.apply_pending_delete();
+        self.open_version = None;
+    }
+
+    /// Whether [`Self::store`] cannot wait for the end of the version.
+    pub(crate) const fn is_overfull(&self, kept_bytes: usize) -> bool {
+        self.recent.bytes() > 8 * kept_bytes
     }
 
     /// Drops what an earlier attempt has applied.
@@ -148,14 +159,14 @@ impl VersionedRows {
     }
 
     pub(crate) fn end_snapshot(&mut self, through: Version) {
-        self.apply_pending_delete();
+        self.end_version();
         self.floor = through;
         self.is_in_snapshot = false;
     }
 
     /// Moves the oldest changes to the engine, until the rest is newer than `arrived_before` and fits
     /// `kept_bytes`. Without a time, it first lets twice those bytes gather. Returns whether there is room
-    /// for more. Call it between versions.
+    /// for more. An engine with a part of a version has no state, and serves only later versions.
     pub(crate) fn store(
         &mut self,
         arrived_before: Option<Duration>,
@@ -180,8 +191,17 @@ impl VersionedRows {
     }
 
     fn state(&self) -> Write {
-        let bytes = [STATE_KEY, &self.state_prefix, &self.floor.0.to_be_bytes()].concat().into();
+        let bytes = match self.open_version == Some(self.floor) {
+            true => STATE_KEY.into(),
+            false => [STATE_KEY, &self.state_prefix, &self.floor.0.to_be_bytes()].concat().into(),
+        };
         Write { bytes, key_length: STATE_KEY.len() }
+    }
+
+    fn apply_pending_delete(&mut self) {
+        if let Some((key, position, arrived)) = self.pending_delete.take() {
+            self.change(&key, position, None, arrived);
+        }
     }
 
     fn current(&mut self, key: &Bytes) -> Result<Option<Bytes>, Error> {

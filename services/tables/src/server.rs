@@ -12,12 +12,12 @@ use common::message::{ReadRows, Rows};
 use common::{Code, NodeId, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 use futures_util::StreamExt;
-use futures_util::future::{join, select};
+use futures_util::future::{join3, select};
 use millrace_client::{Database, Limits};
 
-use crate::Store;
 use crate::follower::Follower;
 use crate::table::{Reply, Table};
+use crate::{Lag, Store};
 
 /// Tables that one node serves.
 const TABLES_MAX: usize = 256;
@@ -38,6 +38,8 @@ pub struct Settings {
     pub history: Duration,
     /// Memory for the recent changes of all tables. Older ones wait for the engines in 1.5 times as much.
     pub recent_bytes_max: usize,
+    /// Gets the tables that have lagged lately, several times in a second.
+    pub report_lags: Box<dyn Fn(Vec<Lag>)>,
 }
 
 pub(crate) struct Shared {
@@ -69,7 +71,7 @@ impl TableServer {
                     large.into_iter().for_each(|table| server.keep(table));
                 }
             };
-            join(serve, keep).await;
+            join3(serve, keep, shared.measure_lags()).await;
         })
     }
 
@@ -86,14 +88,32 @@ impl TableServer {
 }
 
 impl Settings {
-    pub const fn new(node: NodeId) -> Self {
-        Self { node, history: Duration::from_secs(30), recent_bytes_max: 32 << 20 }
+    pub fn new(node: NodeId) -> Self {
+        let history = Duration::from_secs(30);
+        Self { node, history, recent_bytes_max: 32 << 20, report_lags: Box::new(drop) }
     }
 }
 
 impl Shared {
     pub(crate) fn bytes_per_table(&self) -> usize {
         self.settings.recent_bytes_max / self.tables.borrow().len().max(1)
+    }
+
+    async fn measure_lags(&self) {
+        loop {
+            self.db.clock().sleep(WAIT_CHECK_INTERVAL).await;
+            let has_backlog = self.tables.borrow().values().any(|of| of.borrow().lag.has_backlog);
+            let latest = match has_backlog {
+                true => self.db.session().read_version().await.unwrap_or_default(),
+                false => Version::ZERO,
+            };
+            let (tables, now) = (self.tables.borrow(), self.db.clock().now());
+            let lags = tables.iter().filter_map(|(id, table)| {
+                let Table { lag, through, .. } = &mut *table.borrow_mut();
+                lag.sample(*id, now, (*through, latest))
+            });
+            (self.settings.report_lags)(lags.collect());
+        }
     }
 
     /// For the first request of a table, this lasts as long as the table is served.

@@ -9,6 +9,7 @@ use common::wire::FRAME_BYTES_MAX;
 use common::{Code, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
+use crate::lag::LagMeter;
 use crate::rows::VersionedRows;
 
 /// A read that has waited this long is refused, and its client asks another node.
@@ -37,13 +38,14 @@ pub(crate) struct Table {
     /// An error of the engine during a read, for the follower.
     pub(crate) damage: Option<Error>,
     pub(crate) needed_at: Duration,
+    pub(crate) lag: LagMeter,
     /// With the time of arrival.
     waiting: Vec<(ReadRows, Reply, Duration)>,
     wake_follower: mpsc::Sender<()>,
 }
 
 impl Table {
-    pub(crate) const fn new(wake_follower: mpsc::Sender<()>, now: Duration) -> Self {
+    pub(crate) fn new(wake_follower: mpsc::Sender<()>, now: Duration) -> Self {
         Self {
             rows: None,
             through: Version::ZERO,
@@ -55,6 +57,7 @@ impl Table {
             failure: None,
             damage: None,
             needed_at: now,
+            lag: LagMeter::default(),
             waiting: Vec::new(),
             wake_follower,
         }

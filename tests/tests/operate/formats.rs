@@ -27,6 +27,7 @@ const FRAMES_13: &[u8] = include_bytes!("../../data/formats/protocol-13");
 const FRAMES_14: &[u8] = include_bytes!("../../data/formats/protocol-14");
 const REGISTER_8: &[u8] = include_bytes!("../../data/formats/register-8");
 const FRAMES_17: &[u8] = include_bytes!("../../data/formats/protocol-17");
+const REQUESTS_17: &[u8] = include_bytes!("../../data/formats/protocol-17-requests");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -287,6 +288,23 @@ fn the_frames_of_protocol_17_are_frozen() {
         frames([heartbeat.into()], 4),
     ];
     assert_eq!(written.concat(), FRAMES_17);
+}
+
+#[test]
+fn the_requests_of_protocol_17_are_frozen() {
+    use common::message::{
+        CommitKind, CommitRequest, EndReservation, RepeatCommit, Reserve, Reserved,
+    };
+    let (request, id) = (RequestId(7), common::internal::ReservationId(8));
+    let ranges = common::Ranges::from_ranges([common::KeyRange::point(b"key")]);
+    let repeated = CommitRequest::empty(CommitKind::User, request);
+    let all = [
+        Reserve { request, id, duration_ms: 9, ranges }.into(),
+        Reserved { request }.into(),
+        EndReservation { id, within_ms: 9 }.into(),
+        RepeatCommit { request: repeated, earlier: RequestId(6) }.into(),
+    ];
+    assert_eq!(frames(all, 17), REQUESTS_17);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.

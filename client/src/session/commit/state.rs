@@ -86,6 +86,8 @@ pub(super) struct Sent {
     pub(super) since: Time,
     /// The delay before the next retransmission.
     pub(super) wait: Duration,
+    /// Set while it may be behind a large [upload](super::upload).
+    pub(super) probe: Option<u64>,
 }
 
 impl Commit {

@@ -8,7 +8,7 @@ use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{
     ChangeMember, Configure, Describe, FindChanges, FindCluster, FindId, Join, Locate, Message,
-    Place, Pull, ReadCatalog, ReadLedger, ReadRows, ReadVersionRequest, Status, Trim,
+    Place, Pull, ReadCatalog, ReadLedger, ReadRows, ReadVersionRequest, Reserve, Status, Trim,
 };
 use common::{
     Backoff, Cx, Endpoint, Filter, IdempotencyId, NodeId, Refusal, RequestId, StreamId, Time,
@@ -73,6 +73,10 @@ pub(in crate::session) enum Ask {
         at: Endpoint,
         find: Box<FindChanges>,
     },
+    Reserve {
+        at: Endpoint,
+        reserve: Box<Reserve>,
+    },
 }
 
 impl Ask {
@@ -82,6 +86,7 @@ impl Ask {
             | Self::Describe { at, .. }
             | Self::Locate { at, .. }
             | Self::Changes { at, .. }
+            | Self::Reserve { at, .. }
             | Self::Pull { at, .. } => Some(*at),
             _ => None,
         }
@@ -120,6 +125,7 @@ impl Ask {
             Self::Catalog(read) => ReadCatalog { request, ..(**read).clone() }.into(),
             Self::Ledger(read) => ReadLedger { request, ..(**read).clone() }.into(),
             Self::Changes { find, .. } => FindChanges { request, ..(**find).clone() }.into(),
+            Self::Reserve { reserve, .. } => Reserve { request, ..(**reserve).clone() }.into(),
             Self::Join(card) => Join { request, card: (**card).clone() }.into(),
             Self::Configure(wanted) => Configure { request, wanted: (**wanted).clone() }.into(),
             Self::ChangeMember { node, change } => {
@@ -164,7 +170,7 @@ pub(in crate::session) enum Reply {
 #[derive(Clone, Debug)]
 pub(in crate::session) struct Request {
     pub(super) owner: Owner,
-    pub(super) ask: Ask,
+    pub(in crate::session) ask: Ask,
     pub(super) number: RequestId,
     pub(super) target: Option<Endpoint>,
     pub(super) first_sent: Time,

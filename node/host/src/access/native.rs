@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cli_support::escape;
 use common::catalog::{Entry, Kind, PREFIX_STREAMS};
-use common::internal::NewStream;
 use common::internal::PropertyChange;
+use common::internal::{NewStream, ReservationId};
 use common::message::{CommitRequest, Pulled};
 use common::record::{Record, records};
 use common::retention::{Change, Subject, Value};
@@ -119,6 +119,10 @@ impl<'a> Judge<'a> {
             Message::CommitRequest(request) => self.commit(request),
             Message::AppendBatch(batch) => self.commit(&batch.request),
             Message::CommitBatch(batch) => self.commit(&batch.request),
+            Message::RepeatCommit(repeat) => self.commit(&repeat.request),
+            // It holds back the writers of these keys.
+            Message::Reserve(reserve) => self.ranges(Write, &reserve.ranges),
+            Message::EndReservation(_) | Message::CommitProbe(_) => Ok(()),
             Message::FindId(_) => {
                 require(grants.commits(), || Denied::of("read", "idempotency ids"))
             }
@@ -286,6 +290,7 @@ impl<'a> Judge<'a> {
             Denied::named(operation.name(), "conflict keys from", &escape::bytes(shown))
         };
         match keys::owner(range) {
+            _ if ReservationId::of_range(range).is_some() => Ok(()),
             Owner::Rows(mut ids) => ids.try_for_each(|id| self.stream(operation, StreamId(id))),
             Owner::End(stream) if operation == Read => self.stream(Describe, stream),
             Owner::End(stream) => self.stream(operation, stream),

@@ -25,6 +25,7 @@ mod mesh;
 mod monitor;
 mod network;
 mod peers;
+mod preparer;
 mod proxy_threads;
 mod register;
 mod rejoin;

@@ -54,6 +54,13 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "The epoch of the node's roles";
     "millrace_node_connections": Gauge(status.connections),
         "Peers and clients connected";
+    "millrace_node_longest_step_seconds": Microseconds(status.longest_step_us),
+        "Longest step of the main thread in the last minutes";
+    "millrace_tables_lag_seconds":
+        Milliseconds(status.lagging_tables.iter().map(|of| of.lag_ms).max().unwrap_or(0)),
+        "Largest lag of a served table behind its writers";
+    "millrace_tables_throttled": Gauge(status.lagging_tables.len()),
+        "Served tables whose writers this node throttles";
     "millrace_reload_errors": Gauge(status.reload.errors.len()),
         "Parts that the last reload refused";
     "millrace_kafka_connections": Gauge(status.kafka.as_ref()?.connections),
@@ -238,6 +245,14 @@ pub(super) const PROXY: &[Row<Proxy>] = rows! { |proxy|
         "Requests without an outcome";
     "millrace_proxy_pending_bytes": Gauge(proxy.pending_bytes),
         "Size of the requests without an outcome";
+    "millrace_proxy_reservations": Gauge(proxy.reservations),
+        "Reservations that are granted or wait";
+    "millrace_proxy_delayed": Gauge(proxy.delayed),
+        "Commits that wait for a reservation or a throttle";
+    "millrace_proxy_reservation_waits_total": Counter(proxy.delayed_by_reservations),
+        "Commits that have waited for a reservation";
+    "millrace_proxy_throttled_total": Counter(proxy.throttled),
+        "Commits that a throttle has delayed or refused";
     "millrace_proxy_batches": Gauge(proxy.batches.len()),
         "Batches in flight";
     "millrace_proxy_known_committed_version": Gauge(proxy.known_committed),

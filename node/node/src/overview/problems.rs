@@ -13,6 +13,7 @@ const PROBLEMS_MAX: usize = 100;
 const BUDGET_WARNING_PERCENT: u64 = 80;
 /// A log is short of space with less than this part of its size left.
 const SHORT_SPACE_DIVISOR: u64 = 10;
+const TABLE_LAG_MS_MIN: u64 = 3000;
 /// A node has found its archive this long after its start.
 const ARCHIVE_START_MS: u64 = 10_000;
 /// A certificate is a problem from this long before it expires.
@@ -244,6 +245,11 @@ impl Problems<'_> {
             let what = format!("{node} is near its memory budget of {} bytes", memory.budget_bytes);
             let action = "Slow pulls can fail. Give it more memory, or raise --memory-bytes.";
             self.add(Level::Warning, "memory_short", what, action);
+        }
+        for table in summary.lagging_tables.iter().filter(|of| of.lag_ms >= TABLE_LAG_MS_MIN) {
+            let what = format!("table s{} lags by {} ms on {node}", table.stream, table.lag_ms);
+            let action = "Its reads wait, and its writers are throttled until it has caught up.";
+            self.add(Level::Warning, "table_lagging", what, action);
         }
         if summary.log.damage.damaged > 0 {
             let what = format!("corrupt blocks on {node}: {}", summary.log.damage.damaged);

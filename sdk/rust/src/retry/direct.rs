@@ -9,8 +9,6 @@ use core::time::Duration;
 use common::internal::StoredKey;
 use common::message::{Row, RowQuery};
 
-use super::priority::POLL_INTERVAL;
-use super::requests::{self, Scope};
 use super::{Committed, send};
 use crate::range::ConflictRange;
 use crate::table::{IfTooOld, ReadVersionGuard};
@@ -47,17 +45,8 @@ impl<'a> DirectAttempt<'a> {
     pub async fn get(&self, table: &Table, key: &StoredKey) -> Result<Option<Row>> {
         let Self { db, version, .. } = *self;
         let query = RowQuery::key(key);
-        let read = pin!(async {
-            let mut page = table.rows(db, version, &query, IfTooOld::Fail).await?;
-            if table.replica.priority_stream().is_some() {
-                let scope = Scope::Table(table.stream.id);
-                let pause = requests::pause_left(db, scope, (version, POLL_INTERVAL), |_| true);
-                if Box::pin(pause).await.is_some() {
-                    return Err(contended());
-                }
-            }
-            Ok(page.rows.pop())
-        });
+        let read =
+            pin!(async { Ok(table.rows(db, version, &query, IfTooOld::Fail).await?.rows.pop()) });
         db.until(self.began + READ_TIMEOUT, "a table's rows", read).await?
     }
 

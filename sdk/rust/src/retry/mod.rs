@@ -1,19 +1,18 @@
 //! The retry loop.
 //!
 //! An attempt is repeated only once it is known not to have committed; the session resolves lost replies
-//! (I16). Callers on a hot key take turns within a process (`queue`), and give way to the oldest across
-//! processes (`priority`). Both affect only who wins, never correctness.
+//! (I16). Callers on a hot key take turns within a process (`queue`), and one that keeps losing reserves its
+//! keys in the cluster (`reservation`). Both affect only who wins, never correctness.
 //!
 //! The rare steps are boxed, because every call would otherwise allocate and copy room for them.
 
 mod combiner;
 mod direct;
 mod new_ids;
-mod priority;
 mod queue;
 mod refresh;
 mod remote;
-mod requests;
+mod reservation;
 
 use core::pin::pin;
 use core::time::Duration;
@@ -24,13 +23,12 @@ use futures_util::future::BoxFuture;
 pub use self::combiner::Combiner;
 pub use self::direct::DirectAttempt;
 pub(crate) use self::new_ids::NewIds;
-use self::priority::Priority;
 pub(crate) use self::queue::Queues;
 use self::queue::Turn;
 pub(crate) use self::refresh::reads_hold;
 use self::refresh::{Refreshed, refresh};
 pub use self::remote::RemoteAttempt;
-pub(crate) use self::requests::Requests;
+pub use self::reservation::{Losses, Reservation};
 use crate::range::ConflictRange;
 use crate::transaction::{Buffer, Read, check_cause};
 use crate::{
@@ -40,6 +38,9 @@ use crate::{
 
 /// A commit that takes longer has waited for the cluster, which says nothing about the next attempt.
 const COMMIT_TIME_MAX: Duration = Duration::from_millis(250);
+const CONFLICT_BACKOFF_MS_MAX: u64 = 10;
+/// Of one attempt.
+const RESERVATIONS_MAX: usize = 8;
 
 /// Options of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
@@ -96,7 +97,11 @@ pub struct Attempts {
     backoff: Backoff,
     /// Set once the transaction has queued; it does so only once, so it waits for nobody while others wait.
     turn: Option<Option<Turn>>,
-    priority: Priority,
+    losses: Losses,
+    /// For the open or the next attempt.
+    reservations: Vec<Reservation>,
+    /// It continues the [`Losses`] of an earlier transaction, and has yet to reserve.
+    is_continued: bool,
 }
 
 #[derive(Debug)]
@@ -144,11 +149,11 @@ impl Attempts {
         self.abandon();
         let db = self.db.clone();
         loop {
-            if self.failure.is_some() {
+            if self.failure.is_some() || self.is_continued {
                 let _timed_out = db.until(self.deadline, "a retry", self.wait()).await;
             }
             if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
-                self.priority.withdraw(&db);
+                self.reservations.clear();
                 return Err(self.give_up(&failure.error));
             }
             let (transaction, began) = (Transaction::begin(&db, self.deadline), db.0.clock.now());
@@ -201,9 +206,48 @@ impl Attempts {
         };
         if !matches!(outcome, Ok(None)) {
             (self.turn, self.failure) = (None, None);
-            self.priority.withdraw(&self.db);
+            self.losses = Losses::default();
         }
+        self.reservations.clear();
         outcome
+    }
+
+    /// The conflicts so far, for [`Attempts::after`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn losses(&self) -> Losses {
+        self.losses.clone()
+    }
+
+    /// Continues a transaction that its caller has started over.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(mut self, losses: Losses) -> Self {
+        self.is_continued = losses.is_starving();
+        self.losses = losses;
+        self
+    }
+
+    /// Reserves what the open attempt has read, until an attempt finishes. Returns whether that has added
+    /// keys. They may have changed before, so begin again then.
+    #[doc(hidden)]
+    pub async fn reserve_reads(&mut self) -> Result<bool> {
+        let Some((tx, _)) =
+            self.current.as_ref().filter(|_| self.reservations.len() < RESERVATIONS_MAX)
+        else {
+            return Ok(false);
+        };
+        // It would wait for its own.
+        let is_reserved = |range: &ConflictRange| {
+            let mut own = self.reservations.iter().flat_map(|of| &of.ranges);
+            own.any(|of| of.borrowed().overlaps(range.borrowed()))
+        };
+        let reads = tx.read_ranges(usize::MAX)?.into_iter().filter(|range| !is_reserved(range));
+        let (id, ranges) = (Reservation::new_id(&self.db), reservation::within_limits(reads, []));
+        let taken = Reservation::take(&self.db, id, ranges, Duration::MAX).await.ok().flatten();
+        let has_added = taken.is_some();
+        self.reservations.extend(taken);
+        Ok(has_added)
     }
 
     /// Commits the open attempt, for a caller that has a retry loop of its own.
@@ -234,7 +278,9 @@ impl Attempts {
             failure: None,
             backoff: Backoff::default(),
             turn: None,
-            priority: Priority::default(),
+            losses: Losses::default(),
+            reservations: Vec::new(),
+            is_continued: false,
         }
     }
 
@@ -269,7 +315,7 @@ impl Attempts {
     }
 
     async fn commit(&mut self, buffer: &mut Buffer, began: Duration) -> Result<Committed, Failure> {
-        let (attempts, read_version) = (self.count, buffer.read_version.unwrap_or_default());
+        let attempts = self.count;
         if buffer.is_read_only() {
             let version = match buffer.read_version {
                 Some(version) => version,
@@ -289,15 +335,21 @@ impl Attempts {
             self.db.until(self.extended_deadline(), "the catalog", enabled).await??;
         }
         let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
-        // The queue may be pausing for this transaction.
+        // The queue may be waiting for this transaction.
         if self.turn.is_none()
-            && !self.priority.has_long_request()
+            && self.reservations.is_empty()
             && let Some(read) = buffer.reads.iter().find(|(range, _)| is_queued_for(range))
         {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
+            self.losses.add_ranges([read.0].into_iter());
             return Err(Failure::conflict(error, buffer, &[read]));
         }
-        let mut request = buffer.take_request(self.db.0.knobs.transaction_ranges_max);
+        let ranges_max = self.db.0.knobs.transaction_ranges_max;
+        let mut request =
+            buffer.take_request(ranges_max.saturating_sub(self.reservations.len() as u64));
+        for reservation in &self.reservations {
+            request.write_point(&reservation.id.key());
+        }
         if request.record_count_of(StreamId::CATALOG) > 0 {
             buffer.names.iter().for_each(|entry| self.db.0.catalog.forget(&entry.name));
         }
@@ -309,7 +361,6 @@ impl Attempts {
             .watch_repeat()
         });
         let closure_took = self.time_before + self.db.0.clock.now().saturating_sub(began);
-        self.priority.give_way(&self.db, buffer, closure_took, self.patience()).await;
         let sent_at = self.db.0.clock.now();
         let error = match self.send_refreshing(buffer, request).await {
             Ok(client::Committed { position, offsets, .. }) => {
@@ -340,7 +391,10 @@ impl Attempts {
             conflicts.iter().filter_map(|index| reads.get(*index as usize).copied()).collect();
         let took =
             closure_took + self.db.0.clock.now().saturating_sub(sent_at).min(COMMIT_TIME_MAX);
-        self.priority.record(&self.db, read_version, took, lost.iter().map(|(range, _)| *range));
+        if !lost.is_empty() {
+            self.losses.add_ranges(lost.iter().map(|(range, _)| *range));
+            self.losses.add_conflict(took);
+        }
         Err(Failure::conflict(error.into(), buffer, &lost))
     }
 
@@ -400,22 +454,30 @@ impl Attempts {
 
     fn wait(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Some(Failure { error, hot }) = &self.failure else { return };
-            let db = &self.db;
-            if error.conflicts.is_empty() {
-                return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
+            let (db, patience) = (&self.db, self.patience());
+            self.is_continued = false;
+            if !self.reservations.is_empty() {
+                return;
             }
-            if let (None, Some(hot)) = (&self.turn, hot) {
-                let is_first = !db.0.queues.exists(hot);
-                self.turn = Some(
-                    db.until(self.patience(), "a turn", db.0.queues.join(hot.clone())).await.ok(),
-                );
-                if !is_first {
-                    return;
+            if let Some(Failure { error, hot }) = &self.failure {
+                if error.conflicts.is_empty() {
+                    return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
+                }
+                if let (None, Some(hot)) = (&self.turn, hot) {
+                    let is_first = !db.0.queues.exists(hot);
+                    self.turn = Some(
+                        db.until(patience, "a turn", db.0.queues.join(hot.clone())).await.ok(),
+                    );
+                    if !is_first {
+                        return;
+                    }
+                }
+                if !self.losses.is_starving() {
+                    return db.back_off(&mut self.backoff, CONFLICT_BACKOFF_MS_MAX).await;
                 }
             }
-            let patience = self.patience();
-            self.priority.wait(db, patience).await;
+            let reserved = self.losses.reserve(db, Reservation::new_id(db));
+            self.reservations.extend(db.until(patience, "a turn", reserved).await.ok().flatten());
         })
     }
 
@@ -455,7 +517,6 @@ impl Attempts {
 
 impl Drop for Attempts {
     fn drop(&mut self) {
-        self.priority.withdraw(&self.db);
         self.abandon();
     }
 }

@@ -1,25 +1,27 @@
 //! One attempt of a transaction whose retry loop runs in a gateway's caller.
 //!
-//! The caller carries its conflicts so far in a token, so any gateway can ask for priority on its behalf:
+//! The caller carries its conflicts so far in a token, so any gateway can reserve on its behalf:
 //!
 //! ```text
-//! read version of the first conflict . random . conflicts . time lost . time of the last attempt
+//! 0 . id of its reservation . conflicts . time lost . time of the last attempt
 //! ```
 //!
-//! Times are in microseconds.
+//! Times are in microseconds. Releases up to 0.4.0 have a version in the first place.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
+use common::internal::{RESERVED_RANGES_MAX, ReservationId};
 
-use super::priority::LONG_PAUSE;
-use super::requests::{PAUSE_MAX, RANGES_MAX, Request, Scope};
+use super::reservation::Reservation;
 use super::{Attempts, Committed, RunOptions};
-use crate::{Code, Database, Error, Result, StreamId, Transaction, Version};
+use crate::{Code, Database, Error, Result, StreamId, Transaction};
 
 /// A token's count is capped, so that it cannot overflow.
 const CONFLICTS_MAX: u64 = 1 << 16;
+const LOST_MAX: Duration = Duration::from_secs(30);
+/// A caller that has closed its connection may use a new one for each call.
+const GRACE_MS: u32 = 2000;
 
 /// The part of an attempt that a gateway runs.
 #[derive(Debug)]
@@ -27,10 +29,10 @@ pub struct RemoteAttempt {
     attempts: Attempts,
     /// How long the caller has taken since its read version.
     took: Duration,
-    /// The tables whose writers the caller may ask to pause.
+    /// The tables in which the caller may reserve.
     tables: BTreeSet<StreamId>,
-    /// Whether the last attempt has asked for a long pause.
-    has_asked: bool,
+    /// Of the reservation for the next attempt.
+    next_id: ReservationId,
 }
 
 impl RemoteAttempt {
@@ -41,58 +43,51 @@ impl RemoteAttempt {
         took: Duration,
         tables: BTreeSet<StreamId>,
     ) -> Result<(Self, Transaction)> {
-        let [version, random, conflict_count, lost_us, last_took_us] = parse(token)?;
+        let [_, id, conflict_count, lost_us, last_took_us] = parse(token)?;
         let mut attempts = db.attempts(RunOptions::new());
         let tx = attempts.begin().await?;
-        let priority = &mut attempts.priority;
-        priority.request.age = (Version(version), random);
-        priority.conflict_count = conflict_count.min(CONFLICTS_MAX) as u32;
-        priority.lost = Duration::from_micros(lost_us).min(PAUSE_MAX);
+        attempts.losses.conflict_count = conflict_count.min(CONFLICTS_MAX) as u32;
+        attempts.losses.lost = Duration::from_micros(lost_us).min(LOST_MAX);
         // Versions jump in a recovery, so one long measurement proves nothing.
         attempts.time_before = took.min(Duration::from_micros(last_took_us));
-        let has_asked = priority.is_starving() && priority.lost >= LONG_PAUSE;
-        Ok((Self { attempts, took, tables, has_asked }, tx))
+        if attempts.losses.is_starving() && !tables.is_empty() {
+            attempts.reservations.push(Reservation::adopt(db, ReservationId(id)));
+        }
+        Ok((Self { attempts, took, tables, next_id: Reservation::new_id(db) }, tx))
     }
 
     /// Commits, without a retry.
     pub async fn commit(&mut self, tx: &Transaction) -> Result<Committed> {
-        let Self { attempts, tables, .. } = self;
-        let request = &mut attempts.priority.request;
-        if attempts.priority.conflict_count > 0 {
+        if self.attempts.losses.conflict_count > 0 {
             // In place of the ranges of earlier conflicts, which the token does not have.
-            request.ranges = tx.read_ranges(RANGES_MAX)?;
+            self.attempts.losses.add_ranges(tx.read_ranges(RESERVED_RANGES_MAX)?.iter());
         }
-        let withdrawal = Request { age: request.age, ..Request::default() };
-        let ended = attempts.try_commit().await?;
-        if self.has_asked && !tables.is_empty() {
-            let db = &attempts.db;
-            let scopes = tables.iter().copied().map(Scope::Table).chain([Scope::Cluster]);
-            let sent = join_all(scopes.map(|scope| withdrawal.send(db, scope)));
-            let _timed_out = db.until(db.deadline(LONG_PAUSE * 5), "a withdrawal", sent).await;
-        }
-        ended
+        self.attempts.try_commit().await?
     }
 
     /// For the next attempt, after a conflict.
     #[must_use]
     pub fn token(&self) -> String {
-        let priority = &self.attempts.priority;
-        let (version, random) = priority.request.age;
-        let [lost_us, took_us] = [priority.lost, self.took].map(|time| time.as_micros());
-        format!("{}.{random}.{}.{lost_us}.{took_us}", version.0, priority.conflict_count)
+        let losses = &self.attempts.losses;
+        let [lost_us, took_us] = [losses.lost, self.took].map(|time| time.as_micros());
+        format!("0.{}.{}.{lost_us}.{took_us}", self.next_id.0, losses.conflict_count)
     }
 
-    /// After a conflict, waits until the next attempt has a fair chance.
-    pub async fn wait(mut self) {
+    /// After a conflict, waits for the next attempt's turn. Keep the result while the caller is connected.
+    pub async fn wait(mut self) -> Option<Reservation> {
         let patience = self.attempts.patience();
-        let Attempts { db, priority, deadline, .. } = &mut self.attempts;
-        let ranges = &mut priority.request.ranges;
-        ranges.retain(|range| range.table().is_some_and(|id| self.tables.contains(&id)));
-        if !ranges.is_empty() && priority.conflict_count > 1 {
-            let _timed_out = db.until(*deadline, "a retry", priority.wait(db, patience)).await;
-            // The request must outlast this call.
-            priority.to_withdraw.clear();
+        let Attempts { db, losses, backoff, .. } = &mut self.attempts;
+        losses.ranges.retain(|range| range.table().is_some_and(|id| self.tables.contains(&id)));
+        if losses.ranges.is_empty() || losses.conflict_count <= 1 {
+            return None;
         }
+        if !losses.is_starving() {
+            db.back_off(backoff, super::CONFLICT_BACKOFF_MS_MAX).await;
+        }
+        let mut reservation =
+            db.until(patience, "a turn", losses.reserve(db, self.next_id)).await.ok()??;
+        reservation.grace_ms = GRACE_MS;
+        Some(reservation)
     }
 }
 

@@ -185,7 +185,6 @@ impl Table {
                 Err(error) if error.is_retryable() && error.code() == Code::TimedOut => {}
                 result => {
                     return result.inspect(|rows| {
-                        self.replica.set_priority_stream(rows.priority_stream);
                         if let Some(after) = rows.catalog_version.filter(|of| *of < version) {
                             db.0.catalog.changes.add(after, version, &[]);
                         }

@@ -14,7 +14,7 @@ use client::internal::{SnapshotSink, TableOptions, TableReader, Update};
 use client::{Error, Pulled, RecordRun, View, ViewLoader, snapshot};
 use common::catalog::Fork;
 use common::message::StreamState;
-use common::{Code, StreamId, Version};
+use common::{Code, Version};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
@@ -52,7 +52,6 @@ struct Source {
     replay: Mutex<ReplayCost>,
     history_versions: u64,
     pull_bytes_max: u64,
-    priority_stream: Mutex<Option<StreamId>>,
 }
 
 #[derive(Default)]
@@ -92,7 +91,6 @@ impl Replica {
             replay: ReplayCost::new(db.0.limits.table_replay_ratio_max).into(),
             history_versions: db.0.limits.history_versions,
             pull_bytes_max: db.0.knobs.pull_bytes_max,
-            priority_stream: Mutex::default(),
         };
         Arc::new(Self {
             source: source.into(),
@@ -155,15 +153,6 @@ impl Replica {
         fetch.get_or_insert_with(|| start().boxed().shared()).clone()
     }
 
-    /// The stream of the table's priority requests, if it existed at the view's version.
-    pub(crate) fn priority_stream(&self) -> Option<StreamId> {
-        *lock(&self.source.priority_stream)
-    }
-
-    pub(super) fn set_priority_stream(&self, stream: Option<StreamId>) {
-        *lock(&self.source.priority_stream) = stream;
-    }
-
     pub(super) fn set_load_bytes_max(&self, bytes: usize) {
         self.source.load_bytes_max.store(bytes, Ordering::Relaxed);
     }
@@ -201,9 +190,6 @@ impl Source {
             let loaded = reader.load(&mut loader).await;
             loaded.map(|()| Fetched::Snapshot(loader.rows.finish(reader.through())))
         };
-        if let Some(stream) = reader.priority_stream() {
-            *lock(&self.priority_stream) = Some(stream);
-        }
         if let Ok(Fetched::Update(Update::Changes(pulled))) = &fetched
             && let Some(entries) = reader.catalog_entries()
         {
@@ -227,10 +213,7 @@ impl Source {
                 self.apply(view, pulled)?
             }
             // Compaction has overtaken the view, or a restore has lost some of it. The next fetch loads it.
-            Ok(Fetched::Update(Update::NeedsLoad)) => {
-                *lock(&self.priority_stream) = None;
-                View::new()
-            }
+            Ok(Fetched::Update(Update::NeedsLoad)) => View::new(),
             Err(error) if error.code() == Code::Trimmed => {
                 return Err(Error::new(
                     Code::TooOld,
@@ -260,6 +243,9 @@ impl Source {
         let kept_from = pulled.through.minus_saturating(self.history_versions + excess);
         let needed_from = self.read_versions.lowest().min(kept_from);
         for batch in pulled.batches {
+            // Short rows take twenty times their size, so they are counted first.
+            let record_count = batch.blocks.iter().map(|of| u64::from(of.record_count)).sum();
+            self.check_size(View::estimate_bytes(record_count, 0) as usize)?;
             view.apply(&batch)?;
             view.prune(needed_from);
             // The oldest values go first. Their readers fail as too old, and run again.

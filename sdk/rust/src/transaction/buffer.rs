@@ -260,10 +260,6 @@ impl Buffer {
         self.writes_in(range).next().is_some()
     }
 
-    pub(crate) fn writes_to(&self, table: StreamId) -> bool {
-        self.writes_within(&conflict_range(table, b"", None))
-    }
-
     /// Takes out the records, with all ranges declared.
     pub(crate) fn take_request(&mut self, ranges_max: u64) -> client::Transaction {
         let mut request = core::mem::take(&mut self.request);

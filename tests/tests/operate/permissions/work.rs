@@ -1,8 +1,10 @@
 //! Applications work with only the grants that the manual names, and a refusal is final.
 
 use client::Transaction;
-use common::catalog::{StreamDefinition, priority_name, snapshot_name};
+use common::catalog::{StreamDefinition, snapshot_name};
+use common::internal::ReservationId;
 use common::message::{CommitKind, CommitOutcome, CommitRequest};
+use common::table::conflict_key;
 use common::transport::Lane;
 use common::{Code, KeyRange, Message, Ranges, RequestId, Role, StreamId, wire};
 use millrace_client::{Database, Limits, Start, SubscribeOptions};
@@ -33,7 +35,7 @@ admin = ["ingest/pg", "ingest/pg/*", "pg.*"]
 "#;
 
 #[test]
-fn priority_requests_and_snapshots_need_only_the_grants_of_their_table() {
+fn reservations_and_snapshots_need_only_the_grants_of_their_table() {
     let rig = Rig::start(Login::Certificate, POLICY, &[]);
     run(async {
         let open = async |name| {
@@ -56,16 +58,17 @@ fn priority_requests_and_snapshots_need_only_the_grants_of_their_table() {
             tx.put(&stock, "k", "slow")
         });
         tokio::select! { () = fast => {}, committed = slow => committed.unwrap() }
-        let requests = priority_name(stock.stream().id());
-        let pull = |name| rig.cli(name, &["pull", &requests], "");
-        assert!(!pull("app").with_code(0).json().is_empty());
-        assert!(pull("importer").stderr.contains("permission_denied"));
+        let other =
+            Database::on_client(rig.client("importer").await, Limits::default()).await.unwrap();
+        let ranges =
+            Ranges::from_ranges([KeyRange::point(&conflict_key(stock.stream().id(), b"k"))]);
+        let reserved = other.session().reserve(ReservationId(1), &ranges, 1000).await;
+        assert_eq!(reserved.unwrap_err().code(), Code::PermissionDenied);
 
         let _done = rig.cli("owner", &["stream", "compact", "shop.stock"], "").with_code(0);
         let mut billing = app.subscribe("billing", &[stock.stream()], Start::Oldest).await.unwrap();
         assert!(billing.next_batch().await.unwrap().may_be_partial);
         owner.delete(owned.stream()).await.unwrap();
-        assert!(pull("app").stderr.contains("unknown_stream"));
     });
 }
 

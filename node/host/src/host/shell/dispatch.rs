@@ -6,7 +6,7 @@ use common::message::{CommitRequest, Hello, Refused};
 use common::transport::{CloseCode, CloseReason, ConnectionId, Event};
 use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
-use node::internal::Input;
+use node::internal::{Input, Prepared};
 
 use super::{Shell, released_readers};
 use crate::access::Principal;
@@ -14,6 +14,7 @@ use crate::host::guard::Lookup;
 use crate::host::mesh::is_shutdown;
 use crate::host::monitor::SUMMARY_REQUEST;
 use crate::host::peers::{Known, nobody, send_on};
+use crate::host::preparer::Request;
 
 /// One log filter selects both directions of the traffic.
 const TARGET: &str = "millrace_host::host::peers";
@@ -238,6 +239,7 @@ impl Shell {
             let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
             return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
         }
+        let connection = id;
         let id = match &envelope.message {
             Message::FindId(find) => Some(find.id),
             other => other.commit_request().and_then(|request| request.id),
@@ -260,7 +262,36 @@ impl Shell {
             let message = common::message::LockSource::OldRelease.into();
             self.step(Input::Message(Envelope { message, ..envelope }));
         }
+        match self.preparer.is_wanted_for(&envelope.message) {
+            true => self.prepare(Request { connection, envelope }),
+            false => self.step(Input::Message(envelope)),
+        }
+    }
+
+    fn prepare(&mut self, request: Request) {
+        if self.preparer.has_room_for(&request.envelope.message) {
+            let replica = node::internal::catalog(self.machine.node());
+            return self.preparer.submit(request, replica.map(|of| of.catalog).unwrap_or_default());
+        }
+        let Request { mut envelope, .. } = request;
+        let refusal = Refusal::new(
+            Code::Overloaded,
+            "the commits that wait for their checks fill proxy_bytes_max",
+        );
+        let commit = envelope.message.commit_request().expect("only commits are prepared");
+        envelope.message = common::transaction::refused(commit, &refusal).into();
         self.step(Input::Message(envelope));
+    }
+
+    pub(super) fn handle_prepared(&mut self, request: Request, prepared: Prepared) {
+        // The proxy would take the request for that of a new client, which never leaves.
+        if self
+            .peers
+            .get(request.connection)
+            .is_some_and(|of| of.peer == Some(request.envelope.from.peer()))
+        {
+            self.step(Input::Prepared(request.envelope, Box::new(prepared)));
+        }
     }
 
     /// Answers the client hellos that have waited since the start.

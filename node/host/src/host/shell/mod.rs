@@ -27,12 +27,12 @@ use std::time::{Duration, Instant};
 use common::archive::Response;
 use common::internal::Feature;
 use common::register::{RegisterAnswer, RegisterState};
-use common::transport::CloseCode;
+use common::transport::{CloseCode, Event};
 use common::wire::Envelope;
 use common::{Epoch, Halt, Message, Note, Role, Time};
 use futures_util::future::LocalBoxFuture;
 use node::Readiness;
-use node::internal::{Action, Input};
+use node::internal::{Action, Input, Prepared};
 
 use super::catalog_file::CatalogFile;
 use super::credentials::Credentials;
@@ -44,6 +44,7 @@ use super::mesh::Mesh;
 use super::monitor::Monitor;
 use super::network::{NODE_DIAL_DEADLINE, Network};
 use super::peers::Peers;
+use super::preparer::{Preparer, Request};
 use super::process;
 use super::proxy_threads::ProxyThreads;
 use super::register::RegisterThread;
@@ -78,6 +79,7 @@ pub struct Shell {
     watches: Watches,
     network: Network,
     proxy_threads: ProxyThreads,
+    preparer: Preparer,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     services: Services,
@@ -99,6 +101,15 @@ pub struct Shell {
     polled_at: Instant,
     halt: Option<Halt>,
     next_tick: Instant,
+}
+
+/// What has ended the loop's wait.
+enum Woken {
+    Reload(Loaded),
+    Register(RegisterAnswer),
+    Service(ServiceEvent),
+    Prepared(Request, Prepared),
+    Network(Event),
 }
 
 impl Shell {
@@ -145,6 +156,7 @@ impl Shell {
         self.network.listen_on_tcp(self.services.gateway_address());
         self.apply_settings();
         self.step(Input::Start);
+        let mut turn_began = Instant::now();
         loop {
             while let Some(job) = self.proxy_threads.try_take() {
                 self.step(Input::ProxyJob(job));
@@ -173,6 +185,7 @@ impl Shell {
             }
             self.dial_nodes();
             let idle_since = Instant::now();
+            self.meters.note_step(idle_since, idle_since - turn_began);
             self.tick(idle_since);
             self.start_proxy_jobs();
             if self.services.archive.is_some() {
@@ -188,22 +201,35 @@ impl Shell {
             if !has_work && (alarm.is_elapsed() || next < alarm.deadline().into_std()) {
                 alarm.as_mut().reset(next.into());
             }
-            tokio::select! {
+            let woken = tokio::select! {
                 biased;
-                () = &mut stop, if !is_stopping => is_stopping = true,
+                () = &mut stop, if !is_stopping => {
+                    is_stopping = true;
+                    None
+                }
                 () = sleep_until(stop_by), if stop_by.is_some() => {
                     let detail = "shutdown timed out".to_owned();
                     return Halt { reason: "stop_timed_out", detail };
                 }
-                Some(loaded) = self.credentials.next_reload() => self.handle_reload(loaded),
-                // A flood of network events must not delay these two.
-                answer = next_answer(&mut self.register) => self.handle_register(answer),
-                event = self.services.next_event() => self.handle_service_event(event),
-                Some(event) = self.network.events.recv() => self.handle_event(event),
-                () = self.disk.completed() => {}
-                () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => {}
-                () = std::future::ready(()), if has_work => {}
-                () = &mut alarm => {}
+                Some(loaded) = self.credentials.next_reload() => Some(Woken::Reload(loaded)),
+                // A flood of network events must not delay these.
+                answer = next_answer(&mut self.register) => Some(Woken::Register(answer)),
+                event = self.services.next_event() => Some(Woken::Service(event)),
+                Some((request, checks)) = self.preparer.next() => Some(Woken::Prepared(request, checks)),
+                Some(event) = self.network.events.recv() => Some(Woken::Network(event)),
+                () = self.disk.completed() => None,
+                () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => None,
+                () = std::future::ready(()), if has_work => None,
+                () = &mut alarm => None,
+            };
+            turn_began = Instant::now();
+            match woken {
+                Some(Woken::Reload(loaded)) => self.handle_reload(loaded),
+                Some(Woken::Register(answer)) => self.handle_register(answer),
+                Some(Woken::Service(event)) => self.handle_service_event(event),
+                Some(Woken::Prepared(request, checks)) => self.handle_prepared(request, checks),
+                Some(Woken::Network(event)) => self.handle_event(event),
+                None => {}
             }
             self.idle.waited(idle_since);
             if !has_work {

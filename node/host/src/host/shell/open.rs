@@ -26,6 +26,7 @@ use crate::host::mesh::Mesh;
 use crate::host::monitor::Monitor;
 use crate::host::network::Network;
 use crate::host::peers::Peers;
+use crate::host::preparer::Preparer;
 use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use crate::host::register::RegisterThread;
 use crate::host::reload::Reloader;
@@ -97,6 +98,7 @@ impl Shell {
             watches: Default::default(),
             network,
             proxy_threads,
+            preparer: Preparer::new(&config.knobs),
             register,
             services,
             catalog_file,

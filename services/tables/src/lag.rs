@@ -1,0 +1,80 @@
+//! Measures how far a table's rows are behind its writers, and derives the rate that they may write at.
+//!
+//! The rate is what the follower has applied lately, and less the further it lags. Once it has caught up, the
+//! rate grows until it is forgotten.
+
+use core::time::Duration;
+
+use common::{StreamId, Version};
+
+/// A table that lags more is written more slowly than it is applied.
+const LAG_TARGET: Duration = Duration::from_secs(1);
+const SLOWDOWN_MAX: f64 = 10.0;
+/// So that a follower which is stuck does not stop the writers.
+const RATE_MIN: f64 = (1 << 20) as f64;
+const GROWTH_PER_SECOND: f64 = 0.2;
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(20);
+
+/// A table that has lagged lately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lag {
+    pub table: StreamId,
+    pub behind: Duration,
+    /// The [cost](common::table::write_cost) that its writers may cause in a second.
+    pub rate_max: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LagMeter {
+    /// The last pull left records behind.
+    pub(crate) has_backlog: bool,
+    /// Applied since the last sample.
+    pub(crate) cost: u64,
+    sampled_at: Duration,
+    /// The smoothed cost that it applies in a second.
+    capacity: f64,
+    lagged_at: Option<Duration>,
+}
+
+impl LagMeter {
+    /// The rows have all records through `through`. `latest` is needed only with a backlog.
+    pub(crate) fn sample(
+        &mut self,
+        table: StreamId,
+        now: Duration,
+        (through, latest): (Version, Version),
+    ) -> Option<Lag> {
+        let seconds =
+            now.saturating_sub(core::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
+        let applied = core::mem::take(&mut self.cost) as f64 / seconds.max(0.001);
+        // Versions advance by about one each microsecond.
+        let behind_us = latest.0.saturating_sub(through.0) * u64::from(self.has_backlog);
+        let behind = Duration::from_micros(behind_us);
+        if behind >= LAG_TARGET / 2 {
+            let earlier =
+                if self.lagged_at.replace(now).is_some() { self.capacity } else { applied };
+            self.capacity = (3.0 * earlier + applied) / 4.0;
+        } else {
+            self.capacity *= 1.0 + GROWTH_PER_SECOND * seconds;
+        }
+        self.lagged_at.take_if(|at| now > *at + FORGOTTEN_AFTER);
+        let slowdown = behind.div_duration_f64(LAG_TARGET).clamp(1.0, SLOWDOWN_MAX);
+        let rate_max = (self.capacity / slowdown).max(RATE_MIN) as u64;
+        self.lagged_at.map(|_| Lag { table, behind, rate_max })
+    }
+}
+
+#[test]
+fn the_rate_falls_with_the_lag_and_grows_until_it_is_forgotten() {
+    let mut meter = LagMeter::default();
+    let mut rate_mb = |second, lag_s: u64| {
+        meter.has_backlog = lag_s > 0;
+        meter.cost = 40_000_000;
+        let versions = (Version(1), Version(1 + lag_s * 1_000_000));
+        let lag = meter.sample(StreamId(16), Duration::from_secs(second), versions);
+        lag.map(|of| of.rate_max / 1_000_000)
+    };
+    let rates =
+        [(1, 0), (2, 1), (3, 4), (4, 60), (5, 0), (25, 0)].map(|(at, lag)| rate_mb(at, lag));
+    assert_eq!(rates, [None, Some(40), Some(10), Some(4), Some(48), None]);
+}
