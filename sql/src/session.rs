@@ -4,16 +4,20 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use millrace_client::Code;
+use millrace_client::gateway::Losses;
 use tokio::sync::Notify;
 
 use crate::error::{Error, Result, fail};
 use crate::execute::{self, Description, Reply, Request};
-use crate::runtime::timeout;
+use crate::runtime::{Instant, timeout};
 use crate::settings::Settings;
 use crate::syntax::{Copy, Dml, Statement};
 use crate::table::{Catalog, Definition};
 use crate::transaction::{Then, Transaction};
 use crate::value::Kind;
+
+/// A later transaction is not taken for the retry of one that has failed with 40001.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Session {
     catalog: Arc<Catalog>,
@@ -21,6 +25,8 @@ pub(crate) struct Session {
     settings: Settings,
     /// Outside a block, it lasts until the end of the query or the next Sync.
     transaction: Option<Transaction>,
+    /// Of the last transaction, if it failed with 40001, and when that was.
+    lost: Option<(Losses, Instant)>,
     pub(crate) block: Block,
     pub(crate) cancel: Arc<Notify>,
 }
@@ -40,6 +46,7 @@ impl Session {
             timeout,
             settings,
             transaction: None,
+            lost: None,
             block: Block::None,
             cancel: Arc::default(),
         }
@@ -75,8 +82,16 @@ impl Session {
             then = Then::Continue;
         }
         let interrupt = self.interrupt();
-        let reply = self.transaction().run(request, then, interrupt).await?;
+        let transaction = self.transaction();
+        let result = transaction.run(request, then, interrupt).await;
+        if result.as_ref().is_err_and(|error| error.state == "40001") {
+            self.lost = Some((transaction.losses().urgent(), Instant::now()));
+        }
+        let reply = result?;
         if let Some(ended) = self.transaction.take_if(|_| then == Then::Commit) {
+            self.lost.take_if(|_| {
+                ended.state.session_settings.commit_version != self.settings.commit_version
+            });
             self.settings = ended.state.session_settings;
         }
         Ok(reply)
@@ -186,7 +201,9 @@ impl Session {
 
     fn transaction(&mut self) -> &mut Transaction {
         self.transaction.get_or_insert_with(|| {
-            Transaction::new(self.catalog.clone(), &self.settings, self.timeout)
+            self.lost.take_if(|(_, at)| at.elapsed() > RETRY_TIME_MAX);
+            let losses = self.lost.as_ref().map(|(losses, _)| losses.clone()).unwrap_or_default();
+            Transaction::new(self.catalog.clone(), &self.settings, self.timeout, losses)
         })
     }
 

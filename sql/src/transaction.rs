@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use chrono::{DateTime, NaiveDateTime};
-use millrace_client::gateway::row_id;
+use millrace_client::gateway::{Losses, row_id};
 use millrace_client::{Attempts, RunOptions};
 use ring::digest::{self, SHA256};
 
@@ -22,7 +22,7 @@ use crate::limits::HISTORY_BYTES_MAX;
 use crate::memory::Reservation;
 use crate::runtime::{Instant, has_bug, now_us, random, sleep};
 use crate::settings::Settings;
-use crate::syntax::Statement;
+use crate::syntax::{Action, Dml, Statement};
 use crate::table::{Catalog, Definition, Names};
 
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -68,9 +68,15 @@ struct Step {
 type Digest = [u8; 32];
 
 impl Transaction {
-    pub(crate) fn new(catalog: Arc<Catalog>, settings: &Settings, timeout: Duration) -> Self {
+    /// `losses` are those of the session's last transaction, if the client may be retrying that.
+    pub(crate) fn new(
+        catalog: Arc<Catalog>,
+        settings: &Settings,
+        timeout: Duration,
+        losses: Losses,
+    ) -> Self {
         Self {
-            attempts: catalog.db.attempts(RunOptions::new()),
+            attempts: catalog.db.attempts(RunOptions::new()).after(losses),
             catalog,
             timeout,
             began: DateTime::from_timestamp_micros(now_us()).unwrap_or_default().naive_utc(),
@@ -162,6 +168,10 @@ impl Transaction {
         !self.history.is_empty()
     }
 
+    pub(crate) fn losses(&self) -> Losses {
+        self.attempts.losses()
+    }
+
     /// Returns false if the failure is final.
     async fn prepare_retry(&mut self, cause: Cause, started: Instant) -> bool {
         self.end_attempt();
@@ -175,12 +185,26 @@ impl Transaction {
     fn end_attempt(&mut self) {
         self.attempt = None;
         self.state.forget_rows();
-        self.attempts = self.catalog.db.attempts(RunOptions::new());
+        self.attempts = self.catalog.db.attempts(RunOptions::new()).after(self.losses());
     }
 
     async fn execute(&mut self, step: &Step, then: Then) -> Result<Reply> {
-        let tx = self.current_attempt().await?;
-        let result = step.execute(&mut self.state, &self.catalog, &tx, self.began).await;
+        let mut tx = self.current_attempt().await?;
+        let mut result = step.execute(&mut self.state, &self.catalog, &tx, self.began).await;
+        let is_for_update = matches!(
+            *step.request.statement,
+            Statement::Dml(Dml { action: Action::Select { is_for_update: true, .. }, .. })
+        );
+        // The rows may have changed while it waited for them.
+        if is_for_update
+            && then == Then::Continue
+            && result.is_ok()
+            && Box::pin(self.attempts.reserve_reads()).await?
+        {
+            self.attempt = None;
+            tx = Box::pin(self.current_attempt()).await?;
+            result = Box::pin(step.execute(&mut self.state, &self.catalog, &tx, self.began)).await;
+        }
         if !self.state.tables.is_empty() {
             self.table_use = TableUse::Executed;
         }

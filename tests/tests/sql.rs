@@ -54,6 +54,38 @@ fn a_conflict_is_replayed_unless_the_client_has_seen_the_old_value() {
     });
 }
 
+#[test]
+fn a_retry_after_40001_and_a_select_for_update_make_other_writers_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontends = [(); 2].map(|()| Frontend::start(&node));
+    let delayed =
+        || node.cli(&["status"]).one_json()["proxies"][0]["delayed_by_reservations"].as_u64();
+    run(async {
+        let first = with_stock(&frontends[0]).await;
+        let second = std::sync::Arc::new(frontends[1].connect().await);
+        let checkout = format!("BEGIN; {SALE} RETURNING amount");
+        first.batch_execute(&checkout).await.unwrap();
+        second.batch_execute(SALE).await.unwrap();
+        let lost = first.batch_execute("COMMIT").await.unwrap_err();
+        assert_eq!(lost.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
+
+        let locking =
+            format!("BEGIN; SELECT amount FROM stock WHERE sku = 'tea' FOR UPDATE; {SALE}");
+        for (begin, left) in [(checkout, 97), (locking, 95)] {
+            first.batch_execute(&begin).await.unwrap();
+            let (before, other) = (delayed(), second.clone());
+            let rival = tokio::spawn(async move { other.batch_execute(SALE).await });
+            while delayed() == before && !rival.is_finished() {
+                tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            }
+            first.batch_execute("COMMIT").await.unwrap();
+            rival.await.unwrap().unwrap();
+            assert_eq!(amount(&first).await, left);
+        }
+    });
+}
+
 /// A running `millrace-sql`.
 pub(crate) struct Frontend {
     address: String,

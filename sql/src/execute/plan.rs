@@ -55,7 +55,7 @@ impl Plan {
         };
         // A parameter's first use decides its type, so the clauses are bound in PostgreSQL's order.
         match &dml.action {
-            Action::Select { order, limit, offset } => {
+            Action::Select { order, limit, offset, .. } => {
                 binder.tables = scope;
                 let is_count = plan.bind_select_list(binder, &dml.output)?;
                 plan.bind_filter(binder, dml)?;

@@ -132,7 +132,13 @@ impl Parser<'_> {
         let offset = self.clause("offset")?;
         let limit = if self.take("limit all") { None } else { self.clause("limit")? };
         let offset = if offset.is_some() { offset } else { self.clause("offset")? };
-        Ok(Dml { table, action: Action::Select { order, limit, offset }, filter, output })
+        let is_for_update = self.take("for update");
+        Ok(Dml {
+            table,
+            action: Action::Select { order, limit, offset, is_for_update },
+            filter,
+            output,
+        })
     }
 
     fn insert(&mut self) -> Result<Action> {

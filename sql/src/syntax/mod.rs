@@ -64,6 +64,7 @@ pub(crate) enum Action {
         order: Vec<OrderByExpr>,
         limit: Option<Expr>,
         offset: Option<Expr>,
+        is_for_update: bool,
     },
     Insert {
         columns: Vec<String>,
