@@ -10,13 +10,14 @@ use common::{
     Endpoint, Epoch, Incarnation, Knobs, Message, NodeId, Peer, Prng, Role, Time, Timer, WallTime,
 };
 use node::internal::{
-    Action, Context, Input as NodeInput, catalog_snapshot, identify, identity, resume_catalog,
-    step as step_node,
+    Action, Context, Input as NodeInput, catalog_snapshot, identify, identity, prepare,
+    request_to_prepare, resume_catalog, step as step_node,
 };
 use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
 use crate::archive::Reads;
+use crate::costs::{Costs, Preparing};
 use crate::identities::{CopyFile, Identities};
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::register::PROBE;
@@ -27,7 +28,10 @@ use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
 
 /// Ends one of the running proxy jobs. A node has no timers of a client.
 const JOB_TIMER: TimerKey = TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer: Timer(0) };
+const PREPARED_TIMER: TimerKey = TimerKey { timer: Timer(1), ..JOB_TIMER };
 const JOB_US_MAX: u64 = 200;
+/// Shorter steps are charged together, which saves events.
+const BUSY_NS_MIN: u64 = 500_000;
 
 /// A process of a run.
 #[derive(Debug)]
@@ -47,6 +51,10 @@ pub struct NodeProcess {
     catalog_file: Option<CatalogFile>,
     lookups: Option<Inbox>,
     copy_file: Option<CopyFile>,
+    costs: Costs,
+    preparing: Preparing,
+    /// The main thread's time that the world has not charged yet.
+    busy_ns: u64,
 }
 
 /// The last snapshot of a node's catalog. It outlasts even the loss of the disk, which the node must notice.
@@ -134,8 +142,15 @@ impl Spawn for Spawner {
             auditor.configure(me, &mut knobs);
         }
         let Some(archive) = self.shared.borrow().archive.clone() else {
+            let costs = self.shared.borrow().costs.unwrap_or_default();
             return RunProcess::Node(
-                NodeProcess { catalog_file, lookups, copy_file, ..NodeProcess::new(node, knobs) },
+                NodeProcess {
+                    catalog_file,
+                    lookups,
+                    copy_file,
+                    costs,
+                    ..NodeProcess::new(node, knobs)
+                },
                 None,
             );
         };
@@ -156,6 +171,15 @@ impl Process for RunProcess {
         }
     }
 
+    fn take_busy_ns(&mut self) -> u64 {
+        match self {
+            Self::Node(node, _) if node.busy_ns >= BUSY_NS_MIN => {
+                core::mem::take(&mut node.busy_ns)
+            }
+            _ => 0,
+        }
+    }
+
     fn check(&self) {
         match self {
             Self::Node(node, _) => node.check(),
@@ -172,7 +196,7 @@ impl Process for RunProcess {
 }
 
 impl NodeProcess {
-    pub(crate) const fn new(node: Node, knobs: Knobs) -> Self {
+    pub(crate) fn new(node: Node, knobs: Knobs) -> Self {
         Self {
             node,
             knobs,
@@ -181,6 +205,9 @@ impl NodeProcess {
             catalog_file: None,
             lookups: None,
             copy_file: None,
+            costs: Costs::default(),
+            preparing: Preparing::default(),
+            busy_ns: 0,
         }
     }
 
@@ -217,7 +244,9 @@ impl NodeProcess {
             let lookup = (envelope.from, (**read).clone());
             return inbox.lock().expect("a run has one thread").push((step.me.node, lookup));
         }
-        let Self { node, knobs, out, jobs, catalog_file, .. } = self;
+        let Self { node, knobs, out, jobs, catalog_file, costs, preparing, busy_ns, .. } = self;
+        let armed_at =
+            preparing.next_done_at().filter(|_| !matches!(input, Input::Timer(PREPARED_TIMER)));
         // At about one step in sixty.
         if let Some(file) = catalog_file.as_ref().filter(|_| step.now.0.is_multiple_of(61))
             && let (Some(snapshot), Ok(mut file)) = (catalog_snapshot(node), file.lock())
@@ -243,9 +272,26 @@ impl NodeProcess {
                 archive
                     .iter()
                     .for_each(|reads| reads.note_message(envelope.to.node, &envelope.message));
-                step_node(node, &mut s, NodeInput::Message(*envelope));
+                if let Some(request) = request_to_prepare(knobs, &envelope.message) {
+                    let catalog = node::internal::catalog(node).map(|of| of.catalog);
+                    let prepared = prepare(knobs, &catalog.unwrap_or_default(), request);
+                    let takes_ns = costs.of_checks_ns(request) + s.rng.below(JOB_US_MAX * 1000);
+                    *busy_ns += costs.of_bytes_ns(&envelope);
+                    preparing.add(step.now, takes_ns, *envelope, prepared);
+                } else {
+                    *busy_ns += costs.of_message_ns(&envelope);
+                    step_node(node, &mut s, NodeInput::Message(*envelope));
+                }
             }
-            Input::PeerDown(peer) => step_node(node, &mut s, NodeInput::PeerDown(peer)),
+            Input::Timer(PREPARED_TIMER) => {
+                if let Some((envelope, prepared)) = preparing.take_next() {
+                    step_node(node, &mut s, NodeInput::Prepared(envelope, Box::new(prepared)));
+                }
+            }
+            Input::PeerDown(peer) => {
+                preparing.forget(peer);
+                step_node(node, &mut s, NodeInput::PeerDown(peer));
+            }
             Input::Timer(WAKE) => {}
             Input::Timer(JOB_TIMER) => {
                 let mut job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
@@ -280,6 +326,9 @@ impl NodeProcess {
         if !jobs.is_empty() && !is_timer_armed {
             let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));
             step.out.push(Effect::Arm { key: JOB_TIMER, at });
+        }
+        if let Some(at) = preparing.next_done_at().filter(|at| Some(*at) != armed_at) {
+            step.out.push(Effect::Arm { key: PREPARED_TIMER, at });
         }
         step.out.extend(
             self.out.drain(..).filter_map(|action| effect(action, self.copy_file.as_ref())),

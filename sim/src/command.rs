@@ -18,8 +18,8 @@ use clap::{Parser, Subcommand, ValueEnum};
 use common::Mark;
 use sim::edits::Edits;
 use sim::run::{
-    Options, Outcome, run, run_archive, run_kafka, run_liveness, run_old_rebuild, run_operations,
-    run_retention, run_tables,
+    Options, Outcome, run, run_archive, run_kafka, run_liveness, run_load, run_old_rebuild,
+    run_operations, run_retention, run_tables,
 };
 
 /// The exit code when a seed has failed.
@@ -116,6 +116,7 @@ enum Mode {
     OldRebuild,
     Operations,
     Retention,
+    Load,
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -142,6 +143,9 @@ struct ModeArgs {
     /// Set policies, move cursors and delete streams, and check what the nodes trim
     #[arg(long)]
     retention: bool,
+    /// Mix the largest legal requests with small ones, at a cost in CPU and over slow links
+    #[arg(long)]
+    load: bool,
 }
 
 impl Mode {
@@ -154,6 +158,7 @@ impl Mode {
             ModeArgs { old_rebuild: true, .. } => Self::OldRebuild,
             ModeArgs { operations: true, .. } => Self::Operations,
             ModeArgs { retention: true, .. } => Self::Retention,
+            ModeArgs { load: true, .. } => Self::Load,
             _ => Self::Native,
         }
     }
@@ -168,6 +173,7 @@ impl Mode {
             Self::OldRebuild => " --old-rebuild",
             Self::Operations => " --operations",
             Self::Retention => " --retention",
+            Self::Load => " --load",
         }
     }
 
@@ -181,6 +187,7 @@ impl Mode {
             Self::OldRebuild => run_old_rebuild(seed, options),
             Self::Operations => run_operations(seed, options),
             Self::Retention => run_retention(seed, options),
+            Self::Load => run_load(seed, options),
         }
     }
 }

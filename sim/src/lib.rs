@@ -10,6 +10,7 @@ mod bandwidth;
 mod by_node;
 pub mod clock;
 pub mod cluster;
+mod costs;
 pub mod damage;
 pub mod disk;
 pub mod edits;

@@ -98,6 +98,12 @@ pub trait Process {
     /// Takes one event.
     fn step(&mut self, step: &mut Step<'_>, input: Input);
 
+    /// The CPU time of its last steps, for which it takes no event.
+    #[doc(hidden)]
+    fn take_busy_ns(&mut self) -> u64 {
+        0
+    }
+
     /// Checks the invariants of its state; stops the run when one is broken. Called after most steps, once
     /// the oracles have judged them.
     fn check(&self) {}

@@ -16,6 +16,7 @@ mod judge;
 #[cfg(feature = "kafka")]
 mod kafka_mode;
 mod liveness;
+mod load;
 mod move_faults;
 mod old_rebuild;
 mod old_register;
@@ -49,6 +50,7 @@ use self::bad_disks::BadDisks;
 #[cfg(feature = "kafka")]
 pub use self::kafka_mode::run_kafka;
 pub use self::liveness::run_liveness;
+pub use self::load::run_load;
 #[doc(hidden)]
 pub use self::old_rebuild::run_old_rebuild;
 #[doc(hidden)]

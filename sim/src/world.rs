@@ -575,6 +575,7 @@ impl<S: Spawn> World<S> {
             _ => None,
         };
         life.process.step(&mut step, input);
+        let busy_ns = life.process.take_busy_ns();
         self.answers.extend(answer);
         if is_check_due {
             self.unchecked.push(me.node);
@@ -583,6 +584,9 @@ impl<S: Spawn> World<S> {
             self.effect(me, effect);
         }
         self.effects = out;
+        if busy_ns > 0 {
+            self.pause(me.node, busy_ns);
+        }
     }
 
     fn effect(&mut self, me: Peer, effect: Effect) {

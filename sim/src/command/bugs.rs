@@ -150,6 +150,7 @@ fn find(bug: Bug, seeds_max: u64, finds: u64) -> Found {
         _ if bug.id == InjectedBug::PreparedNotPushed.id() => Mode::OldRebuild,
         _ if bug.id == InjectedBug::SeatByNumber.id() => Mode::Operations,
         "I17" | "I26" | "I30" | "I31" | "I32" | "I34" | "I42" | "I43" | "I45" => Mode::Tables,
+        oracle if oracle.starts_with("O22") => Mode::Load,
         "I38" | "I39" => Mode::Retention,
         oracle if oracle.starts_with("O20") => Mode::Liveness,
         oracle if ["O21", "I36", "I37"].iter().any(|rule| oracle.starts_with(rule)) => {

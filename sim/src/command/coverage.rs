@@ -135,6 +135,13 @@ pub(super) const fn due_counts(seeds: u64, mode: Mode) -> &'static [&'static str
         Mode::OldRebuild => &["configure.old_rebuild"],
         Mode::Operations => &OPERATIONS_COUNTS,
         Mode::Retention => &RETENTION_COUNTS,
+        Mode::Load => &[
+            "load.fast_links",
+            "load.slow_client",
+            "load.slow_nodes",
+            "load.large_commits",
+            "load.scans",
+        ],
     }
 }
 

@@ -22,6 +22,7 @@ pub(super) fn draw(
         Mode::OldRebuild => Clients::OldRebuild,
         Mode::Operations => Clients::Operations,
         Mode::Retention => Clients::Retention,
+        Mode::Load => Clients::Load,
     };
     let (outcome, timeline) = run_recorded(clients, seed, options);
     let failure = outcome.failure.as_ref().map(|of| format!("{}: {}", of.rule, of.detail));

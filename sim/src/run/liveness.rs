@@ -131,7 +131,7 @@ impl Run {
         if is_absent { absence } else { Ok(()) }
     }
 
-    fn judge_bulk_bytes(&mut self) -> Result<(), Violation> {
+    pub(super) fn judge_bulk_bytes(&mut self) -> Result<(), Violation> {
         for (from, to, bulk) in self.world.network_mut().bulk_bytes() {
             if bulk.sent > bulk.needed * 3 / 2 + REPEATED_BYTES_MAX {
                 violated!(

@@ -30,6 +30,9 @@ pub enum Clients {
     /// As in `sim run --retention`.
     #[doc(hidden)]
     Retention,
+    /// As in `sim run --load`.
+    #[doc(hidden)]
+    Load,
 }
 
 /// Runs a seed and records its timeline.
@@ -42,6 +45,7 @@ pub fn run_recorded(clients: Clients, seed: u64, options: &Options) -> (Outcome,
             run.through_all_phases()
         }),
         Clients::Liveness => super::liveness::run_seed(seed, options, Some(recorder.clone())),
+        Clients::Load => super::load::run_seed(seed, options, Some(recorder.clone())),
         Clients::OldRebuild => super::old_rebuild::run_seed(seed, options, Some(recorder.clone())),
         Clients::Operations => super::operations::run_seed(seed, options, Some(recorder.clone())),
         Clients::Archive => super::archive_mode::run_seed(seed, options, Some(&recorder)),

@@ -1,5 +1,5 @@
-//! Tables that are dropped beside two consumers, which must get all their records (I38). One has a prefix, and
-//! the other lists the table.
+//! Tables that are dropped beside two consumers, which must get all their records (I38). One has a prefix,
+//! and the other lists the table.
 //!
 //! Each transaction writes the table and a stream, so a version has as many records of one as of the other.
 

@@ -15,6 +15,7 @@ mod events;
 mod gateway;
 mod history;
 mod leases;
+mod load;
 mod orders;
 mod reader;
 mod resets;
@@ -40,6 +41,7 @@ use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Strea
 
 use self::consumers::Stored;
 use self::history::History;
+pub(crate) use self::load::Load;
 use crate::services::Promises;
 use crate::tasks::{Executor, Tasks};
 use crate::workload::Shared;
@@ -54,6 +56,8 @@ pub(crate) struct Workload {
     pub(crate) awaited: RefCell<Option<String>>,
     /// If set, the processes run the retention mode's workload instead.
     promises: Option<Rc<Promises>>,
+    /// If set, they run the load mode's.
+    pub(crate) load: Option<Rc<Load>>,
     tick: Duration,
     process_count: usize,
     may_rot: bool,
@@ -130,6 +134,9 @@ impl Application {
     async fn run(self) {
         if let Some(promises) = &self.workload.promises {
             return Box::pin(self.run_retention(promises)).await;
+        }
+        if let Some(load) = &self.workload.load {
+            return Box::pin(self.run_load(load)).await;
         }
         let source = self.start_table_server(self.retrying(async || self.database().await).await);
         let open = self.retrying(async || self.connect(source.clone()).await).await;

@@ -182,6 +182,8 @@ pub struct Shared {
     /// If set, every client is an application with tables.
     pub(crate) tables: Option<Rc<crate::tables::Workload>>,
     pub(crate) services: Rc<crate::services::Services>,
+    /// Set in the load mode.
+    pub(crate) costs: Option<crate::costs::Costs>,
     /// Set in the archive mode.
     pub(crate) archive: Option<Rc<crate::archive::Archive>>,
     /// Set if the seed audits.
@@ -238,7 +240,7 @@ impl Shared {
 
     /// Such a connection stays for the whole run, so a user's test could never use a recent feature.
     pub(crate) const fn has_old_connections(&self) -> bool {
-        self.seed % 2 == 1 && self.test.is_none()
+        self.seed % 2 == 1 && self.test.is_none() && self.costs.is_none()
     }
 
     /// Writers delete no streams in this run.
@@ -279,6 +281,7 @@ impl Shared {
             kafka: None,
             tables: None,
             services: Rc::default(),
+            costs: None,
             archive: None,
             auditor: None,
             test: None,
