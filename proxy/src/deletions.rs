@@ -85,8 +85,9 @@ impl Proxy {
         for transaction in core::mem::take(transactions) {
             let written = Vec::from_iter(written_streams(&transaction, self.catalog.get()));
             let refusal = written.into_iter().find_map(|id| {
+                let mut own = transaction.definitions.iter().filter(|of| of.is_deletion());
                 let is_overtaken = deleted.contains(&id)
-                    || (dropped.contains(&id) && transaction.definitions.is_empty());
+                    || (dropped.contains(&id) && own.all(|of| of.stream != id));
                 self.deletion_refusal(cx, id).or_else(|| is_overtaken.then(|| being_deleted(id)))
             });
             let is_outdated = transaction.checked_at < self.deletions.latest;

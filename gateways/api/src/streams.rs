@@ -160,15 +160,24 @@ impl Gateway {
         request: v1::DeleteCursorRequest,
     ) -> Result<Empty> {
         let v1::DeleteCursorRequest { consumer, streams, prefix } = request;
-        let streams =
-            self.streams_of_cursor(caller, &consumer, &streams, prefix.as_deref()).await?;
-        let streams = Vec::from_iter(&streams);
-        let deleted = match &prefix {
-            Some(prefix) => self.db.unsubscribe_prefix(&consumer, &streams, prefix).await,
-            None => self.db.unsubscribe(&consumer, &streams).await,
-        };
-        deleted.map_err(unknown_if_transient)?;
-        Ok(Empty {})
+        let find = || self.streams_of_cursor(caller, &consumer, &streams, prefix.as_deref());
+        let mut found = find().await?;
+        // A name stands for a dropped table while the consumer is in it, and then for the next.
+        loop {
+            let streams = Vec::from_iter(&found);
+            let deleted = match &prefix {
+                Some(prefix) => self.db.unsubscribe_prefix(&consumer, &streams, prefix).await,
+                None => self.db.unsubscribe(&consumer, &streams).await,
+            };
+            deleted.map_err(unknown_if_transient)?;
+            found = match find().await {
+                Ok(next) if next.iter().map(Stream::id).ne(found.iter().map(Stream::id)) => next,
+                Err(error) if error.code() != Code::UnknownStream => {
+                    return Err(unknown_if_transient(error));
+                }
+                _ => return Ok(Empty {}),
+            };
+        }
     }
 
     async fn streams_of_cursor(

@@ -138,11 +138,15 @@ async fn count_released(
     stream: StreamId,
     change: &dyn Fn(&mut Retention),
 ) -> Result<Option<(String, u64)>> {
+    let live = look_up(client, stream).await?;
     // A table is trimmed only through its snapshot.
-    let Some((name, Kind::Plain)) = look_up(client, stream).await? else { return Ok(None) };
+    if live.as_ref().is_some_and(|(_, kind)| *kind != Kind::Plain) {
+        return Ok(None);
+    }
     let before = client.handle().retention(stream).await?;
     let mut after = before.clone();
     change(&mut after);
+    let Some((name, _)) = live else { return count_dropped(client, stream, [before, after]).await };
     // First, so that a record which reaches its age between the two lookups does not count.
     let new_floor = floor(client, stream, &after).await?;
     let old_floor = floor(client, stream, &before).await?;
@@ -153,6 +157,24 @@ async fn count_released(
     let due_count = count_trimmed(client, &state, old_floor).await?;
     let count = count_trimmed(client, &state, new_floor).await?.saturating_sub(due_count);
     Ok((count > 0).then_some((name, count)))
+}
+
+/// A dropped table is purged as a whole, once no cursor has unread records in it.
+async fn count_dropped(
+    client: &Client,
+    stream: StreamId,
+    before_and_after: [Retention; 2],
+) -> Result<Option<(String, u64)>> {
+    let catalog = client.handle().look_up(vec![Selector::Deleted(stream)]).await?;
+    if catalog.deleted_kind(stream) != Some(Kind::Table) {
+        return Ok(None);
+    }
+    let state = describe(client.handle(), stream).await?;
+    let is_held = before_and_after
+        .map(|of| of.cursors.values().any(|cursor| cursor.through < state.last_version));
+    let count = count_before(&state, None, state.next_offset);
+    let name = format!("the dropped table {}", catalog.deleted_name(stream).unwrap_or_default());
+    Ok((is_held == [true, false] && count > 0).then_some((name, count)))
 }
 
 /// The version through which the next retention pass may trim.
@@ -224,7 +246,7 @@ async fn look_up(client: &Client, stream: StreamId) -> Result<Option<(String, Ki
     Ok(catalog.name(stream).map(str::to_owned).zip(catalog.kind(stream)))
 }
 
-async fn describe(session: &SessionHandle, stream: StreamId) -> Result<StreamState> {
+pub(super) async fn describe(session: &SessionHandle, stream: StreamId) -> Result<StreamState> {
     Ok(session.describe_at(vec![stream], session.read_version().await?).await?[0])
 }
 

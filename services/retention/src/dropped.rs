@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use client::internal::{cursors_in_deleted_tables, last_cursors_catalog};
-use common::catalog::{Catalog, PREFIX_STREAMS};
+use common::catalog::{Catalog, PREFIX_STREAMS, owner_of, snapshot_name};
 use common::internal::{LedgerReplica, Selector};
 use common::message::StreamState;
 use common::retention::Cursor;
@@ -97,27 +97,40 @@ async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
     };
     let (_, ledger) = cx.session.ledger(select).await?;
     let catalog = last_cursors_catalog(cx.session, &ledger).await?;
+    let live = cx.session.look_up(ledger.iter().map(|(id, _)| Selector::Id(*id)).collect()).await?;
+    let name_of = |id| live.name(id).or(catalog.deleted_name(id)).unwrap_or_default();
     let cursors = cursors_in_deleted_tables(&catalog, &ledger).into_iter();
     let waiting = cursors.filter_map(|(stream, name, cursor)| {
         let table = tables.get(&stream)?;
-        let others = ledger.iter().filter_map(|(_, of)| of.cursors.get(name));
-        table.is_held_by(&cursor, others).then(|| table.waits_for(name, cursor.through))
+        let all =
+            ledger.iter().filter_map(|(id, of)| Some((*id, name_of(*id), of.cursors.get(name)?)));
+        table
+            .is_held_by((name_of(stream), &cursor), all)
+            .then(|| table.waits_for(name, cursor.through))
     });
     Ok(waiting.collect())
 }
 
 impl Table {
-    /// A consumer has given the table up if it has passed the deletion in another stream, but not here.
-    /// None could read a record in the deletion's version.
+    /// A consumer has left the table if it has since passed the deletion in the next table of that name. One
+    /// that is still in a snapshot may be behind its cursors. `all` has those, with their streams' names.
     fn is_held_by<'a>(
         &self,
-        cursor: &Cursor,
-        mut others: impl Iterator<Item = &'a Cursor>,
+        (name, own): (&str, &Cursor),
+        mut all: impl Iterator<Item = (StreamId, &'a str, &'a Cursor)> + Clone,
     ) -> bool {
-        let last = self.state.last_version;
-        cursor.through < last
-            && last < self.deletion
-            && !others.any(|of| of.through >= self.deletion && of.renewed > cursor.renewed)
+        let StreamState { stream, last_version, .. } = self.state;
+        let has_left = all.clone().any(|(id, other_name, other)| {
+            id > stream
+                && other_name == name
+                && other.through >= self.deletion
+                && other.renewed > own.renewed
+        });
+        let is_snapshot = |name| owner_of(name).is_some_and(|id| snapshot_name(id) == name);
+        // None could read a record in the deletion's version.
+        own.through < last_version
+            && last_version < self.deletion
+            && (!has_left || all.any(|(_, name, _)| is_snapshot(name)))
     }
 
     fn waits_for(&self, consumer: &str, after: Version) -> Waiting {

@@ -41,12 +41,13 @@ impl Purge {
             return result;
         }
         let mut due = Vec::from_iter(self.due.streams.iter().copied());
-        let Readers { by_prefix, by_cursor } =
-            dropped::readers(cx, &self.due.dropped).await.unwrap_or_else(|error| {
-                due.retain(|stream| !self.due.dropped.contains_key(stream));
-                result = Err(error);
-                Readers::default()
-            });
+        let readers = dropped::readers(cx, &self.due.dropped).await;
+        let knows_readers = readers.is_ok();
+        let Readers { by_prefix, by_cursor } = readers.unwrap_or_else(|error| {
+            due.retain(|stream| !self.due.dropped.contains_key(stream));
+            result = Err(error);
+            Readers::default()
+        });
         let reading =
             BTreeSet::from_iter(by_cursor.iter().map(|of| (of.stream, of.consumer.clone())));
         self.waiting.extend(by_prefix.into_iter().chain(by_cursor));
@@ -67,6 +68,10 @@ impl Purge {
         let has_entries = |stream: &StreamId| {
             has_cursors(stream) || ledger.get(stream).is_some_and(|of| !of.policy.is_none())
         };
+        if !knows_readers {
+            // Without its cursor in a dropped table's snapshot, a consumer would seem to have finished that.
+            due.retain(|stream| !has_cursors(stream));
+        }
         if due.iter().any(has_cursors)
             && !cx.has_bug(LogBug::LossUnrecorded)
             && let Err(error) = last_cursors::record(cx, &ledger).await

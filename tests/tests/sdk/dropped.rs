@@ -233,17 +233,31 @@ fn a_consumer_that_lists_a_dropped_table_reads_it_to_its_deletion() {
 }
 
 #[test]
-fn a_consumer_that_goes_on_without_a_dropped_table_frees_it() {
+fn a_consumer_leaves_a_dropped_table_by_a_reset_but_not_by_reading_another_table() {
     with_node(async |node, db| {
         let (table, kept) = (typed(&db, "order-a").await, typed(&db, "order-b").await);
-        drop(db.subscribe("c", &[table.stream(), kept.stream()], Start::Oldest).await.unwrap());
-        let first = insert(&db, &[&table, &kept], 1).await;
+        drop(db.subscribe("mirror", &[table.stream()], Start::Oldest).await.unwrap());
+        for name in ["order-a", "order-b"] {
+            node.cli(&["cursor", "create", name, "script"]);
+        }
+        insert(&db, &[&table, &kept], 1).await;
         db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
-        let last = insert(&db, &[&kept], 2).await;
-        db.mark_applied("c", &[kept.stream()], first).await.unwrap();
+        let successor = typed(&db, "order-a").await;
+        let last = insert(&db, &[&successor, &kept], 2).await;
+        let options = SubscribeOptions::new().deliver_resets();
+        let mut mirror = db.subscribe_with("mirror", &[successor.stream()], options).await.unwrap();
+        while mirror.next_batch().await.unwrap().version < last {}
+        mirror.checkpoint(last).await.unwrap();
+        assert_eq!(node.cli(&["pull", "order-b", "--cursor", "script"]).json().len(), 2);
         wait_for_purge(node, &db).await;
-        assert!(!is_empty(node, table.stream().id()).await);
-        db.mark_applied("c", &[kept.stream()], last).await.unwrap();
+
+        let pulled = node.cli(&["pull", "order-a", "--cursor", "script"]);
+        assert_eq!(pulled.one_json()["key"], "[1]");
+        assert!(
+            pulled.stderr.contains("1 record of the dropped table order-a"),
+            "{}",
+            pulled.stderr
+        );
         eventually("the purge", async || is_empty(node, table.stream().id()).await).await;
     });
 }

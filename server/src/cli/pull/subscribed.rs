@@ -56,7 +56,12 @@ pub(super) async fn print_from_cursor(
     };
     args.confirmation.ask(cursor_loss(&client, args, (*id, consumer), cursor.through)).await?;
 
-    let until = if args.follow { Version::MAX } else { client.read_version().await? };
+    let until = match dropped {
+        _ if args.follow => Version::MAX,
+        // A script must not see a failure after it has consumed the records.
+        Some(_) => loss::describe(client.handle(), *id).await?.last_version,
+        None => client.read_version().await?,
+    };
     let names = [(*id, StreamArgument::shown(&args.streams[0]))].into();
     let mut printer = Printer::new(client, args, &names, output);
     let schema = stream.known_schema().filter(|of| stream.is_table() && of.is_typed);
