@@ -5,6 +5,7 @@ use core::time::Duration;
 use common::ages::VersionAges;
 use common::catalog::snapshot_name;
 use common::message::StreamState;
+use common::table::write_cost;
 use common::{Code, Offset, StreamId, Version};
 
 use super::history::History;
@@ -53,6 +54,8 @@ pub(super) struct Progress {
     passes_to_skip: u32,
     /// A compaction is due, and may not fit.
     pub(super) is_full: bool,
+    /// The [cost](write_cost) of the records that a compaction would read.
+    pub(super) input_cost: u64,
     running: Option<Attempt>,
     /// The last attempt, if its snapshot did not fit, and the passes until it is repeated anyway.
     refused: Option<(Attempt, u32)>,
@@ -85,6 +88,9 @@ impl Progress {
         let space = self.refresh(pass, state).await?;
         self.trim(pass).await?;
         let (last, trim_through) = (&self.snapshot, pass.settings.trim_through);
+        let record_count =
+            last.record_count + state.next_offset.0.saturating_sub(last.end_offset.0);
+        self.input_cost = write_cost(record_count, input_bytes(state, last));
         let is_large = self.is_large(pass, state);
         let is_urgent = is_large && space.is_urgent(state, last);
         // The chunks of a running compaction do not count against it.

@@ -134,6 +134,13 @@ impl TableCompactor {
         Ok(failed)
     }
 
+    /// The [cost](common::table::write_cost) of what a table's compaction would have read in the last pass.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn input_cost(&self, table: StreamId) -> Option<u64> {
+        Some(self.tables.get(&table)?.input_cost)
+    }
+
     /// The tables that must not grow, or their compaction may never fit.
     #[doc(hidden)]
     pub fn full_tables(&self) -> impl Iterator<Item = StreamId> {

@@ -76,7 +76,7 @@ objects! {
         proxy_threads: ProxyThreads,
         /// Of the main thread, within the last one to two minutes.
         longest_step_us: u64,
-        /// The served tables that have fallen behind their writers lately.
+        /// The tables whose rows or compaction have fallen behind their writers lately.
         lagging_tables: Vec<LaggingTable> [summary],
         answers_waiting_bytes: usize,
         health: Option<Health>,

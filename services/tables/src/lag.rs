@@ -31,6 +31,8 @@ pub(crate) struct LagMeter {
     /// Applied since the last sample.
     pub(crate) cost: u64,
     sampled_at: Duration,
+    /// The last sample without a backlog, or else the first.
+    backlog_since: Option<Duration>,
     /// The smoothed cost that it applies in a second.
     capacity: f64,
     lagged_at: Option<Duration>,
@@ -47,9 +49,10 @@ impl LagMeter {
         let seconds =
             now.saturating_sub(core::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
         let applied = core::mem::take(&mut self.cost) as f64 / seconds.max(0.001);
-        // Versions advance by about one each microsecond.
-        let behind_us = latest.0.saturating_sub(through.0) * u64::from(self.has_backlog);
-        let behind = Duration::from_micros(behind_us);
+        let since = self.backlog_since.filter(|_| self.has_backlog).unwrap_or(now);
+        self.backlog_since = Some(since);
+        // Versions advance by about one each microsecond, but jump in a recovery.
+        let behind = Duration::from_micros(latest.0.saturating_sub(through.0)).min(now - since);
         if behind >= LAG_TARGET / 2 {
             let earlier =
                 if self.lagged_at.replace(now).is_some() { self.capacity } else { applied };
@@ -69,12 +72,12 @@ fn the_rate_falls_with_the_lag_and_grows_until_it_is_forgotten() {
     let mut meter = LagMeter::default();
     let mut rate_mb = |second, lag_s: u64| {
         meter.has_backlog = lag_s > 0;
-        meter.cost = 40_000_000;
+        meter.cost = 40_000_000 * (second - meter.sampled_at.as_secs());
         let versions = (Version(1), Version(1 + lag_s * 1_000_000));
         let lag = meter.sample(StreamId(16), Duration::from_secs(second), versions);
         lag.map(|of| of.rate_max / 1_000_000)
     };
     let rates =
-        [(1, 0), (2, 1), (3, 4), (4, 60), (5, 0), (25, 0)].map(|(at, lag)| rate_mb(at, lag));
+        [(1, 0), (2, 20), (5, 4), (61, 60), (62, 0), (82, 0)].map(|(at, lag)| rate_mb(at, lag));
     assert_eq!(rates, [None, Some(40), Some(10), Some(4), Some(48), None]);
 }

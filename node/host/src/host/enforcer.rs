@@ -133,6 +133,7 @@ impl Service for Enforcer {
 
     fn report(&self, status: &mut Status) {
         let Some((report, _)) = &self.running else { return };
+        status.lagging_tables.extend_from_slice(&self.space.lagging_tables.borrow());
         with(report, |report| {
             report.found.last_pass_ms = report.last_pass.map(elapsed_ms);
             report.found.full_tables.clone_from(&self.space.full_tables.borrow());

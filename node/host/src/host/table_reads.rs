@@ -73,7 +73,7 @@ impl Service for TableReads {
             lag_ms: of.behind.as_millis() as u64,
             rate_max: of.rate_max,
         });
-        status.lagging_tables = tables.collect();
+        status.lagging_tables.extend(tables);
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Option<ServiceEvent> {

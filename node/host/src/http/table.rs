@@ -58,9 +58,9 @@ pub(super) const NODE: &[Row<Status>] = rows! { |status|
         "Longest step of the main thread in the last minutes";
     "millrace_tables_lag_seconds":
         Milliseconds(status.lagging_tables.iter().map(|of| of.lag_ms).max().unwrap_or(0)),
-        "Largest lag of a served table behind its writers";
+        "Largest lag of a table's rows or compaction behind its writers";
     "millrace_tables_throttled": Gauge(status.lagging_tables.len()),
-        "Served tables whose writers this node throttles";
+        "Tables whose writers this node throttles";
     "millrace_reload_errors": Gauge(status.reload.errors.len()),
         "Parts that the last reload refused";
     "millrace_kafka_connections": Gauge(status.kafka.as_ref()?.connections),

@@ -248,7 +248,8 @@ impl Problems<'_> {
         }
         for table in summary.lagging_tables.iter().filter(|of| of.lag_ms >= TABLE_LAG_MS_MIN) {
             let what = format!("table s{} lags by {} ms on {node}", table.stream, table.lag_ms);
-            let action = "Its reads wait, and its writers are throttled until it has caught up.";
+            let action =
+                "Its writers are throttled until its rows or its compaction have caught up.";
             self.add(Level::Warning, "table_lagging", what, action);
         }
         if summary.log.damage.damaged > 0 {
