@@ -9,7 +9,7 @@ use core::time::Duration;
 use common::internal::ReservationId;
 use common::{Code, Cx, Endpoint, InjectedBug, Knobs, Mark, Refusal, Time};
 
-use crate::batch::Transaction;
+use crate::batch::{Form, Transaction};
 use crate::{DELAY, Proxy, RETRY_AFTER_MS};
 
 #[derive(Clone, Debug, Default)]
@@ -34,15 +34,12 @@ struct Delayed {
 impl Proxy {
     /// Takes a transaction that has passed the catalog check.
     pub(crate) fn delay_or_gather(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
-        let wait_max = wait_max(cx.knobs);
-        let proxy_count = self.plan.proxies.len();
+        let until = transaction.arrived.plus(wait_max(cx.knobs)).max(cx.now);
         // The other writers keep the rest of the proxy's memory.
         let has_room = self.delays.bytes < cx.knobs.proxy_bytes_max / 2;
-        let allowed = if has_room { wait_max } else { Duration::ZERO };
-        match self.throttles.admit(cx.now, &transaction.request, allowed, proxy_count) {
-            Ok(Duration::ZERO) => {
-                self.gather_unless_reserved(cx, transaction, cx.now.plus(allowed))
-            }
+        let until = if has_room { until } else { cx.now };
+        match self.throttles.admit(cx.now, &transaction, until.since(cx.now)) {
+            Ok(Duration::ZERO) => self.gather_unless_reserved(cx, transaction, until),
             Ok(wait) => {
                 self.delays.throttled_count += 1;
                 self.delays.add(Delayed {
@@ -89,10 +86,9 @@ impl Proxy {
         if delayed.until > cx.now && reservation == delayed.reservation {
             return self.delays.add(delayed);
         }
-        let Delayed { transaction, until, .. } = delayed;
+        let transaction = delayed.transaction;
         let (client, lane) = (transaction.client, transaction.request.lane);
-        let until =
-            delayed.reservation.map_or(transaction.arrived.plus(wait_max(cx.knobs)), |_| until);
+        let until = transaction.arrived.plus(wait_max(cx.knobs));
         self.gather_unless_reserved(cx, transaction, until);
         if let Some(order) = lane {
             self.drain_lane(cx, client, order.lane);
@@ -103,6 +99,11 @@ impl Proxy {
         let is_bound =
             !transaction.request.reads.is_empty() || !cx.has_bug(InjectedBug::BlindWritersUnbound);
         if let Some(id) = self.reservations.blocking(&transaction).filter(|_| is_bound) {
+            // Its client then sends each transaction alone, and only those that must wait do.
+            if matches!(transaction.form, Form::Batch(_)) {
+                let refusal = Refusal::new(Code::Conflict, "the batch writes reserved keys");
+                return self.refuse_at_gate(cx, transaction, refusal);
+            }
             if until > cx.now {
                 cx.mark(Mark::WriterAwaitedReservation);
                 self.delays.reserved_count += 1;

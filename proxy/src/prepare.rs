@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use common::catalog::{Catalog, Kind};
 use common::internal::is_large_upload;
-use common::message::CommitRequest;
+use common::message::{CommitKind, CommitRequest};
 use common::schema::Schema;
-use common::transaction::validate;
+use common::transaction::{validate, validate_appends, validate_batch};
 use common::{InjectedBug, Knobs, Message, Ranges, Refusal, StreamId};
 
 use crate::catalog::what_it_changes;
@@ -19,18 +19,19 @@ use crate::{schemas, tables};
 #[derive(Clone, Debug, Default)]
 pub struct Prepared {
     pub(crate) validity: Option<Result<(), Refusal>>,
-    /// The verdicts on the records of typed streams.
-    verdicts: Vec<(StreamId, Arc<Schema>, Result<(), Refusal>)>,
+    /// The verdicts on the sections of typed streams, by their indexes.
+    verdicts: Vec<(usize, Arc<Schema>, Result<(), Refusal>)>,
     /// The write ranges that its rows need, and that it does not declare.
     pub(crate) table_writes: Option<Result<Ranges, Refusal>>,
+    /// The request's own reads and writes.
+    ranges: [Ranges; 2],
 }
 
 /// The request of a message, if its checks take over about a millisecond. Less is not worth two hand-overs.
-/// The request of a batch is bounded by `batch_bytes_max`.
 #[must_use]
 pub fn request_to_prepare<'a>(knobs: &Knobs, message: &'a Message) -> Option<&'a CommitRequest> {
-    let is_single = matches!(message, Message::CommitRequest(_) | Message::KafkaCommit(_));
-    let request = message.commit_request().filter(|_| is_single)?;
+    let request =
+        message.commit_request().filter(|_| !matches!(message, Message::RepeatCommit(_)))?;
     let record_count = request.sections.iter().map(|of| u64::from(of.record_count)).sum::<u64>();
     let item_count = record_count + (request.reads.len() + request.writes.len()) as u64;
     let is_large =
@@ -38,19 +39,23 @@ pub fn request_to_prepare<'a>(knobs: &Knobs, message: &'a Message) -> Option<&'a
     (is_large && !knobs.plants.is_active(InjectedBug::ChecksOnMainThread)).then_some(request)
 }
 
-/// Checks the request of a single transaction.
+/// Checks the request of a message. `None` if it has none, or lacks its records.
 #[must_use]
-pub fn prepare(knobs: &Knobs, catalog: &Catalog, request: &CommitRequest) -> Prepared {
-    let validity = validate(request, knobs);
+pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Prepared> {
+    let request = message.commit_request()?;
+    let validity = match message {
+        Message::CommitRequest(_) | Message::KafkaCommit(_) => validate(request, knobs),
+        Message::AppendBatch(_) => validate_appends(request, knobs),
+        Message::CommitBatch(batch) => validate_batch(request, &batch.indexes, knobs),
+        _ => return None,
+    };
     let changes = validity.is_ok().then(|| what_it_changes(request).ok()).flatten();
-    let mut prepared = Prepared { validity: Some(validity), ..Prepared::default() };
-    let Some((definitions, _)) = changes else { return prepared };
-    for (stream, schema, encoded) in schemas::typed_sections(catalog, request, &definitions) {
-        prepared.verdicts.push((
-            stream,
-            schema.clone(),
-            schemas::check_section(schema, &encoded()),
-        ));
+    let ranges = [request.reads.clone(), request.writes.clone()];
+    let mut prepared = Prepared { validity: Some(validity), ranges, ..Prepared::default() };
+    let Some((definitions, _)) = changes else { return Some(prepared) };
+    for (section, _, schema, encoded) in schemas::typed_sections(catalog, request, &definitions) {
+        let verdict = schemas::check_section(schema, &encoded());
+        prepared.verdicts.push((section, schema.clone(), verdict));
     }
     let kind = |stream| tables::kind_of(catalog, &definitions, stream);
     let is_known = |stream: StreamId| stream.is_system() || kind(stream).is_some();
@@ -58,23 +63,28 @@ pub fn prepare(knobs: &Knobs, catalog: &Catalog, request: &CommitRequest) -> Pre
         let is_table = |stream| kind(stream) == Some(Kind::Table);
         prepared.table_writes = Some(tables::missing_writes(knobs, request, is_table));
     }
-    prepared
+    Some(prepared)
 }
 
 impl Prepared {
-    /// `None` unless the stream's records were checked against this schema.
+    /// `None` unless the section's records were checked against this schema.
     pub(crate) fn verdict(
         &self,
-        stream: StreamId,
+        section: usize,
         schema: &Arc<Schema>,
     ) -> Option<Result<(), Refusal>> {
-        let found =
-            self.verdicts.iter().find(|(id, checked, _)| *id == stream && checked == schema);
-        found.map(|(.., verdict)| verdict.clone())
+        let place = self.verdicts.binary_search_by_key(&section, |(of, ..)| *of).ok()?;
+        let (_, checked, verdict) = &self.verdicts[place];
+        (checked == schema).then(|| verdict.clone())
     }
 
-    /// What also holds for another request with the same records.
-    pub(crate) fn of_records(self) -> Self {
+    /// What also holds for a request with the same records.
+    pub(crate) fn for_repeat(self, request: &CommitRequest) -> Self {
+        if self.ranges.each_ref() == [&request.reads, &request.writes]
+            && request.kind == CommitKind::User
+        {
+            return self;
+        }
         Self { verdicts: self.verdicts, ..Self::default() }
     }
 }

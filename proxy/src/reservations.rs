@@ -123,14 +123,20 @@ impl Proxy {
         }
         let valid = ranges.validate(cx.knobs.key_bytes_max as usize);
         valid.map_err(|error| Refusal::new(Code::Malformed, error.to_string()))?;
+        if ranges.iter().all(|range| range.is_empty() || ReservationId::of_range(range).is_some()) {
+            return Err(Refusal::new(Code::Malformed, "the reservation has no keys"));
+        }
         if ranges.len() > RESERVED_RANGES_MAX || ranges.key_bytes() > RESERVED_BYTES_MAX {
             let detail = format!(
                 "a reservation has at most {RESERVED_RANGES_MAX} ranges of {RESERVED_BYTES_MAX} bytes"
             );
             return Err(Refusal::new(Code::LimitExceeded, detail));
         }
-        if self.reservations.all.len() >= RESERVATIONS_MAX {
-            let detail = format!("the proxy has its limit of {RESERVATIONS_MAX} reservations");
+        let own = self.reservations.all.values().filter(|of| of.client == client);
+        if self.reservations.all.len() >= RESERVATIONS_MAX || own.count() >= RESERVATIONS_MAX / 4 {
+            let detail = format!(
+                "a proxy takes {RESERVATIONS_MAX} reservations, and a quarter from one client"
+            );
             return Err(Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS));
         }
         let reservation = Reservation {

@@ -39,14 +39,14 @@ pub(crate) fn check(catalog: &Catalog, transaction: &Transaction) -> Result<(), 
 
 pub(crate) fn check_records(catalog: &Catalog, transaction: &Transaction) -> Result<(), Refusal> {
     let Transaction { request, definitions, prepared, .. } = transaction;
-    for (stream, schema, encoded) in typed_sections(catalog, request, definitions) {
+    for (section, stream, schema, encoded) in typed_sections(catalog, request, definitions) {
         let are_tombstones = || {
             schema.source.is_none()
                 && !schema.key.is_empty()
                 && declares(request, &tombstones_key(stream))
                 && borrowed_records(&encoded()).flatten().all(|record| record.op == Op::Delete)
         };
-        let known = prepared.as_ref().and_then(|of| of.verdict(stream, schema));
+        let known = prepared.as_ref().and_then(|of| of.verdict(section, schema));
         if let Err(refusal) = known.unwrap_or_else(|| check_section(schema, &encoded()))
             && !are_tombstones()
         {
@@ -56,19 +56,19 @@ pub(crate) fn check_records(catalog: &Catalog, transaction: &Transaction) -> Res
     Ok(())
 }
 
-/// The sections whose records must fit a schema.
+/// The sections whose records must fit a schema, with their indexes.
 pub(crate) fn typed_sections<'a>(
     catalog: &'a Catalog,
     request: &'a CommitRequest,
     definitions: &'a [Entry],
-) -> impl Iterator<Item = (StreamId, &'a Arc<Schema>, impl Fn() -> Bytes)> {
-    sections(request).filter_map(|(stream, encoded)| {
+) -> impl Iterator<Item = (usize, StreamId, &'a Arc<Schema>, impl Fn() -> Bytes)> {
+    sections(request).enumerate().filter_map(|(section, (stream, encoded))| {
         let declared = || {
             definitions.iter().find(|of| of.stream == stream)?.properties.as_ref()?.schema.as_ref()
         };
         let schema = declared().or(catalog.schema(stream)).filter(|of| of.is_typed)?;
         // A source's rows may be ahead of its schema, until the snapshot that follows DDL.
-        (!is_from_source(request, schema)).then_some((stream, schema, encoded))
+        (!is_from_source(request, schema)).then_some((section, stream, schema, encoded))
     })
 }
 

@@ -46,8 +46,13 @@ impl Proxy {
         let Some(pair) = oldest.pair else { return false };
         let has_turn = self.known_committed.max(self.catalog.through()) >= pair.previous;
         let waited = cx.now.since(oldest.since.max(self.replied_at));
-        (oldest.arrived_at.is_none() || !has_turn)
-            && waited < transfer_time_max(cx.knobs.transaction_bytes_max)
+        let shares_links = self.plan.proxies.iter().filter(|of| of.node == cx.me.node).count() > 1;
+        let bytes_ahead = match has_turn {
+            true if oldest.arrived_at.is_some() => 0,
+            true if !shares_links => self.batches.iter().map(Batch::bytes).sum(),
+            _ => cx.knobs.transaction_bytes_max,
+        };
+        waited < transfer_time_max(bytes_ahead)
     }
 
     /// The roles that have kept the oldest batch waiting for longer than `patience`.

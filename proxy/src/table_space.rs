@@ -41,7 +41,7 @@ pub(crate) struct TableSpace {
 impl Proxy {
     #[doc(hidden)]
     pub fn report_space(&mut self, now: Time, report: SpaceReport) {
-        self.throttles.set_rates(&report.table_rates);
+        self.throttles.set_rates(now, &report.table_rates, self.plan.proxies.len() as u64);
         let space = &mut self.table_space;
         space.report = report;
         while let Some((_, bytes)) = space.admitted.pop_front_if(|of| of.0.plus(REPORT_LAG) < now) {

@@ -44,7 +44,7 @@ pub(crate) fn enforce(
     if !has_tables {
         return Ok(());
     }
-    let known = prepared.as_mut().and_then(|of| of.table_writes.take());
+    let known = prepared.as_ref().and_then(|of| of.table_writes.clone());
     let is_table = |stream| kind(stream) == Kind::Table;
     let missing = known.unwrap_or_else(|| missing_writes(cx.knobs, request, is_table))?;
     if !missing.is_empty() && !cx.knobs.plants.is_active_in_log(LogBug::TableWritesUndeclared) {

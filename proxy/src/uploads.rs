@@ -33,12 +33,14 @@ impl Proxy {
         repeat: RepeatCommit,
     ) {
         let RepeatCommit { mut request, earlier } = repeat;
-        let is_same = |of: &Upload| of.request == earlier && of.sections == request.sections;
+        let is_same = |of: &Upload| {
+            of.request == earlier && of.sections == request.sections && request.lane.is_none()
+        };
         if self.uploads.0.get(&client).is_some_and(is_same) {
             let upload = self.uploads.0.remove(&client).expect("just seen");
             cx.mark(Mark::CommitRepeated);
             request.payload = upload.payload;
-            self.prepared = upload.prepared.map(|of| Box::new(of.of_records()));
+            self.prepared = upload.prepared.map(|of| Box::new(of.for_repeat(&request)));
         } else {
             let refusal = Refusal::new(Code::Overloaded, "the proxy no longer has the records");
             request = common::transaction::refused(&request, &refusal);

@@ -272,15 +272,29 @@ impl NodeProcess {
                 archive
                     .iter()
                     .for_each(|reads| reads.note_message(envelope.to.node, &envelope.message));
-                if let Some(request) = request_to_prepare(knobs, &envelope.message) {
+                let check = |message| {
                     let catalog = node::internal::catalog(node).map(|of| of.catalog);
-                    let prepared = prepare(knobs, &catalog.unwrap_or_default(), request);
-                    let takes_ns = costs.of_checks_ns(request) + s.rng.below(JOB_US_MAX * 1000);
-                    *busy_ns += costs.of_bytes_ns(&envelope);
-                    preparing.add(step.now, takes_ns, *envelope, prepared);
-                } else {
-                    *busy_ns += costs.of_message_ns(&envelope);
-                    step_node(node, &mut s, NodeInput::Message(*envelope));
+                    prepare(knobs, &catalog.unwrap_or_default(), message)
+                };
+                let large = request_to_prepare(knobs, &envelope.message);
+                // Every other connection is on a network thread, except where steps are charged.
+                let has_thread =
+                    envelope.from.incarnation.0.is_multiple_of(2) && costs.record_ns == 0;
+                let is_prepared =
+                    envelope.message.commit_request().is_some() && (large.is_some() || has_thread);
+                match (large, is_prepared.then(|| check(&envelope.message)).flatten()) {
+                    (Some(request), Some(prepared)) => {
+                        let takes_ns = costs.of_checks_ns(request) + s.rng.below(JOB_US_MAX * 1000);
+                        *busy_ns += costs.of_bytes_ns(&envelope);
+                        preparing.add(step.now, takes_ns, *envelope, prepared);
+                    }
+                    (_, Some(prepared)) => {
+                        step_node(node, &mut s, NodeInput::Prepared(*envelope, Box::new(prepared)));
+                    }
+                    (_, None) => {
+                        *busy_ns += costs.of_message_ns(&envelope);
+                        step_node(node, &mut s, NodeInput::Message(*envelope));
+                    }
                 }
             }
             Input::Timer(PREPARED_TIMER) => {

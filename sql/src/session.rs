@@ -89,9 +89,7 @@ impl Session {
         }
         let reply = result?;
         if let Some(ended) = self.transaction.take_if(|_| then == Then::Commit) {
-            self.lost.take_if(|_| {
-                ended.state.session_settings.commit_version != self.settings.commit_version
-            });
+            self.lost.take_if(|_| ended.has_used_tables());
             self.settings = ended.state.session_settings;
         }
         Ok(reply)

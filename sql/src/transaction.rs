@@ -168,6 +168,10 @@ impl Transaction {
         !self.history.is_empty()
     }
 
+    pub(crate) fn has_used_tables(&self) -> bool {
+        self.table_use == TableUse::Executed
+    }
+
     pub(crate) fn losses(&self) -> Losses {
         self.attempts.losses()
     }
@@ -190,11 +194,14 @@ impl Transaction {
 
     async fn execute(&mut self, step: &Step, then: Then) -> Result<Reply> {
         let mut tx = self.current_attempt().await?;
-        let mut result = step.execute(&mut self.state, &self.catalog, &tx, self.began).await;
         let is_for_update = matches!(
             *step.request.statement,
             Statement::Dml(Dml { action: Action::Select { is_for_update: true, .. }, .. })
         );
+        if is_for_update {
+            tx.note_reads()?;
+        }
+        let mut result = step.execute(&mut self.state, &self.catalog, &tx, self.began).await;
         // The rows may have changed while it waited for them.
         if is_for_update
             && then == Then::Continue

@@ -1,13 +1,15 @@
 //! The limits, event queue and registry that the connections of one endpoint share.
 
+use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::runtime::{self, Handle};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::close::CloseReason;
-use super::event::{Event, Inbound};
+use super::event::{Event, Inbound, Inspected};
 use super::frame::{self, Buffers};
 use super::tcp::registry::Connections;
 use super::{ConnectionId, Lane, Options};
@@ -22,8 +24,12 @@ pub(super) struct Context {
     pub(super) slots: Arc<Semaphore>,
     pub(super) dials: Arc<Semaphore>,
     pub(super) tcp: Connections,
+    /// With the endpoint's own runtime, which does not call it.
+    pub(super) inspect: OnceCell<(Inspect, runtime::Id)>,
     next_id: AtomicU64,
 }
+
+pub(super) type Inspect = Box<dyn Fn(&[Bytes]) -> Inspected + Send + Sync>;
 
 impl Context {
     pub(super) fn new(options: Options, events: mpsc::Sender<Event>) -> Self {
@@ -34,6 +40,7 @@ impl Context {
             slots: Arc::new(Semaphore::new(options.connections_max)),
             dials: Arc::new(Semaphore::new(options.connections_max)),
             tcp: Connections::new(),
+            inspect: OnceCell::new(),
             next_id: AtomicU64::new(1),
             options,
         }
@@ -57,8 +64,7 @@ impl Context {
     ) -> bool {
         let budget = Arc::clone(&self.inbound_budget).acquire_many_owned(self.budget_for(&frames));
         let Ok(budget) = budget.await else { return false };
-        let inbound = Inbound { connection, lane, frames, budget: Some(budget) };
-        self.events.send(Event::Frames(inbound)).await.is_ok()
+        self.events.send(self.event(connection, lane, frames, budget)).await.is_ok()
     }
 
     /// Like [`Context::deliver`], but returns the frames instead of waiting.
@@ -73,8 +79,20 @@ impl Context {
         let (Ok(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
             return Err(frames);
         };
-        room.send(Event::Frames(Inbound { connection, lane, frames, budget: Some(budget) }));
+        room.send(self.event(connection, lane, frames, budget));
         Ok(())
+    }
+
+    fn event(
+        &self,
+        connection: ConnectionId,
+        lane: Lane,
+        frames: Vec<Bytes>,
+        budget: OwnedSemaphorePermit,
+    ) -> Event {
+        let inspect = self.inspect.get().filter(|(_, own)| *own != Handle::current().id());
+        let inspected = AssertUnwindSafe(inspect.map(|(inspect, _)| inspect(&frames)));
+        Event::Frames(Inbound { connection, lane, frames, budget: Some(budget), inspected })
     }
 
     /// A batch above the whole budget takes all of it.

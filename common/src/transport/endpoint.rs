@@ -132,6 +132,17 @@ impl QuicEndpoint {
         self.context.tcp.use_threads(threads);
     }
 
+    /// Has the network threads call a function on their frames, for [`Inbound`](super::Inbound). Call it
+    /// once, on the endpoint's runtime.
+    #[doc(hidden)]
+    pub fn inspect_on_threads<T: core::any::Any + Send + Sync>(
+        &self,
+        inspect: impl Fn(&[bytes::Bytes]) -> T + Send + Sync + 'static,
+    ) {
+        let inspect: super::context::Inspect = Box::new(move |frames| Box::new(inspect(frames)));
+        let _is_set = self.context.inspect.set((inspect, tokio::runtime::Handle::current().id()));
+    }
+
     /// While the endpoint's thread is busy, its active TCP connections move to the network threads for good.
     pub fn set_busy(&self, is_busy: bool) {
         self.context.tcp.is_busy.store(is_busy, core::sync::atomic::Ordering::Relaxed);

@@ -1,6 +1,8 @@
 //! What an endpoint reports to its owner.
 
+use core::any::Any;
 use core::net::SocketAddr;
+use core::panic::AssertUnwindSafe;
 
 use super::close::CloseReason;
 use super::connection::Connection;
@@ -55,9 +57,19 @@ pub struct Inbound {
     /// The frames, each with its length prefix; never empty.
     pub frames: Vec<Bytes>,
     pub(super) budget: Option<OwnedSemaphorePermit>,
+    pub(super) inspected: AssertUnwindSafe<Option<Inspected>>,
 }
 
+/// What the [owner's function](super::QuicEndpoint::inspect_on_threads) has made of some frames.
+pub(super) type Inspected = Box<dyn Any + Send + Sync>;
+
 impl Inbound {
+    /// `None` unless the frames came through a network thread.
+    #[doc(hidden)]
+    pub fn take_inspected<T: Any>(&mut self) -> Option<T> {
+        Some(*self.inspected.take()?.downcast().ok()?)
+    }
+
     /// Takes the frames and gives the budget back.
     #[must_use]
     pub fn into_frames(self) -> Vec<Bytes> {

@@ -149,7 +149,7 @@ pub enum Input {
     /// Makes accepted writes durable and closes the log. The node then halts with the reason `stopped`.
     ShutDown,
     Message(Envelope),
-    /// A commit of one transaction, with the result of [`prepare`].
+    /// A commit, with the result of [`prepare`].
     Prepared(Envelope, Box<Prepared>),
     Timer(TimerKey),
     Disk(DiskCompletion),

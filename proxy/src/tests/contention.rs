@@ -2,7 +2,7 @@
 
 use common::Code;
 use common::internal::ReservationId;
-use common::message::{EndReservation, Reserve};
+use common::message::{CommitBatch, EndReservation, Reserve};
 
 use super::cases::{code, is_committed};
 use super::*;
@@ -94,6 +94,28 @@ fn a_throttle_delays_and_then_refuses_only_the_bulk_writers_of_its_stream() {
     assert_eq!(code(&world.outcome(client(1), RequestId(3)).unwrap()), Some(Code::Overloaded));
     world.run_for(1500);
     assert!(is_committed(&world.outcome(client(1), RequestId(2)).unwrap()));
+}
+
+#[test]
+fn a_higher_rate_shortens_the_wait_behind_earlier_writes() {
+    let mut world = serving();
+    let bulk = "x".repeat(100_000);
+    for (number, rate, expected) in
+        [(1, 1000, None), (2, 1000, Some(Code::Overloaded)), (3, 1 << 20, None)]
+    {
+        let report = SpaceReport { table_rates: [(STREAM, rate)].into(), ..SpaceReport::default() };
+        world.proxies[0].report_space(world.now, report);
+        assert_eq!(code(&world.settle(client(1), 0, &append(number, &bulk))), expected);
+    }
+}
+
+#[test]
+fn a_batch_that_writes_a_reserved_key_is_sent_back_to_be_split() {
+    let mut world = serving();
+    reserve(&mut world, 1, 5000);
+    world.send(client(2), 0, CommitBatch { request: write(1, &["k"]), indexes: vec![0] });
+    world.run_for(10);
+    assert_eq!(world.refusals(client(2)), [(1, Code::Conflict)]);
 }
 
 fn serving() -> World {

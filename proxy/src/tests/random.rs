@@ -312,7 +312,7 @@ fn whatever_the_network_does_the_outcomes_are_true() {
 #[test]
 fn several_resolvers_and_lanes_keep_every_promise() {
     let mut marks = BTreeSet::<Mark>::new();
-    for seed in 100..140 {
+    for seed in 100..180 {
         let (world, sent) = run(seed, &["", "d", "k"], true);
         check_log(&world, &sent);
         check_verdicts(&world, &sent, false);

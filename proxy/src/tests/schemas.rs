@@ -10,7 +10,7 @@ use super::cases::{code, is_committed};
 use super::deletion::{after_catching_up, fresh};
 use super::*;
 
-const TYPED: StreamId = StreamId(40);
+pub(super) const TYPED: StreamId = StreamId(40);
 
 #[test]
 fn a_lagging_proxy_takes_a_new_column_and_no_wrong_row() {
@@ -55,7 +55,7 @@ fn a_json_key_of_an_unknown_table_waits_for_the_catalog() {
     assert!(is_committed(&after_catching_up(&mut world, &request)));
 }
 
-fn with_typed_stream(source: Option<&str>) -> (World, Catalog) {
+pub(super) fn with_typed_stream(source: Option<&str>) -> (World, Catalog) {
     let mut world = World::serving(plan(2, &[""], 1, 1), Knobs::small(), CALM, 1);
     let mut schema: Schema = "a int".parse().unwrap();
     schema.is_typed = true;

@@ -2,10 +2,11 @@
 
 use common::Code;
 use common::catalog::{Catalog, Kind};
-use common::message::RepeatCommit;
+use common::message::{CommitBatch, RepeatCommit};
 use common::table::conflict_key;
 
 use super::cases::{code, is_committed};
+use super::schemas::{TYPED, with_typed_stream};
 use super::*;
 use crate::internal::prepare;
 
@@ -39,14 +40,26 @@ fn rows_that_were_prepared_without_their_table_still_conflict() {
     assert!(is_committed(&world.settle(client(1), 0, &creation)));
 
     let row = with_records(request(2), &[(table, vec![Record::put("k", "v")])]);
-    let prepared = prepare(&world.knobs, &Catalog::default(), &row);
-    world.proxies[0].set_prepared(Some(Box::new(prepared)));
-    let event = Event::Message { from: client(1), epoch: Epoch::ZERO, message: row.into() };
-    world.step_machine(proxy(0), event);
-    world.run_for(50);
+    send_prepared(&mut world, &Catalog::default(), row.into());
     assert!(is_committed(&world.outcome(client(1), RequestId(2)).unwrap()));
 
     let reads = Ranges::from_ranges([KeyRange::point(&conflict_key(table, b"k"))]);
     let reader = CommitRequest { reads, ..append(1, "x") };
     assert!(matches!(world.settle(client(2), 0, &reader), CommitOutcome::Conflict { .. }));
+}
+
+#[test]
+fn each_member_of_a_prepared_batch_is_checked_against_the_schema() {
+    let (mut world, catalog) = with_typed_stream(None);
+    let members = [r#"{"a":1}"#, r#"{"a":"x"}"#].map(|row| (TYPED, vec![Record::append(row)]));
+    let read_version = world.read_version(client(1), 0, 100);
+    let request = with_records(CommitRequest { read_version, ..request(2) }, &members);
+    send_prepared(&mut world, &catalog, CommitBatch { request, indexes: vec![0, 1] }.into());
+    assert_eq!(world.refusals(client(1)), [(2, Code::SchemaMismatch)]);
+}
+
+fn send_prepared(world: &mut World, catalog: &Catalog, message: Message) {
+    world.proxies[0].set_prepared(prepare(&world.knobs, catalog, &message).map(Box::new));
+    world.step_machine(proxy(0), Event::Message { from: client(1), epoch: Epoch::ZERO, message });
+    world.run_for(50);
 }

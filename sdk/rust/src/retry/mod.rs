@@ -228,7 +228,7 @@ impl Attempts {
         self
     }
 
-    /// Reserves what the open attempt has read, until an attempt finishes. Returns whether that has added
+    /// Reserves the open attempt's noted reads, until an attempt finishes. Returns whether that has added
     /// keys. They may have changed before, so begin again then.
     #[doc(hidden)]
     pub async fn reserve_reads(&mut self) -> Result<bool> {
@@ -242,7 +242,7 @@ impl Attempts {
             let mut own = self.reservations.iter().flat_map(|of| &of.ranges);
             own.any(|of| of.borrowed().overlaps(range.borrowed()))
         };
-        let reads = tx.read_ranges(usize::MAX)?.into_iter().filter(|range| !is_reserved(range));
+        let reads = tx.take_noted_reads()?.into_iter().filter(|range| !is_reserved(range));
         let (id, ranges) = (Reservation::new_id(&self.db), reservation::within_limits(reads, []));
         let taken = Reservation::take(&self.db, id, ranges, Duration::MAX).await.ok().flatten();
         let has_added = taken.is_some();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client::{conflict_key, conflict_key_end};
+use common::internal::RESERVED_RANGES_MAX;
 use common::internal::{KeyCodec, StoredKey};
 use common::message::{Row, RowQuery};
 
@@ -30,6 +31,8 @@ pub(crate) struct Buffer {
     pub(crate) read_version: Option<Version>,
     /// In the order in which they are declared, which is how a conflict report counts them.
     pub(crate) reads: BTreeMap<ConflictRange, Read>,
+    /// The first reads of rows since this was set, for a reservation.
+    pub(crate) noted_reads: Option<Vec<ConflictRange>>,
     /// The names that it has looked up, once it has ended. They are declared after `reads`.
     pub(crate) names: Vec<Arc<Entry>>,
     /// By conflict key: the row's key and new value. Locks and the ends of streams have neither.
@@ -136,6 +139,9 @@ impl Buffer {
                 (conflict_range(id, &begin, end.as_deref()), Conflict::Range { table, begin, end })
             }
         };
+        if let Some(noted) = self.noted_reads.as_mut().filter(|of| of.len() < RESERVED_RANGES_MAX) {
+            noted.push(range.clone());
+        }
         self.reads.insert(range, Read { name, schema, row_count });
     }
 

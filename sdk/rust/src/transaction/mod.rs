@@ -270,6 +270,16 @@ impl Transaction {
         self.update(|open| Ok(open.buffer.reads.keys().take(count_max).cloned().collect()))
     }
 
+    /// Notes the following reads of rows, for [`Attempts::reserve_reads`](crate::Attempts::reserve_reads).
+    #[doc(hidden)]
+    pub fn note_reads(&self) -> Result<()> {
+        self.update(|open| Ok(open.buffer.noted_reads.replace(Vec::new()))).map(drop)
+    }
+
+    pub(crate) fn take_noted_reads(&self) -> Result<Vec<ConflictRange>> {
+        self.update(|open| Ok(open.buffer.noted_reads.take().unwrap_or_default()))
+    }
+
     /// No other call of the transaction comes between the scan and `then`.
     async fn scan_then<T>(
         &self,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use common::internal::{Feature, FeatureLevel};
-use common::message::{CommitRequest, Hello, Refused};
+use common::message::{CommitKind, CommitRequest, Hello, Refused};
 use common::transport::{CloseCode, CloseReason, ConnectionId, Event};
 use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
@@ -14,7 +14,7 @@ use crate::host::guard::Lookup;
 use crate::host::mesh::is_shutdown;
 use crate::host::monitor::SUMMARY_REQUEST;
 use crate::host::peers::{Known, nobody, send_on};
-use crate::host::preparer::Request;
+use crate::host::preparer::{Decoded, Request};
 
 /// One log filter selects both directions of the traffic.
 const TARGET: &str = "millrace_host::host::peers";
@@ -27,11 +27,12 @@ impl Shell {
             Event::Opened(connection) => {
                 self.peers.insert(Known::new(connection, self.credentials.revocation()));
             }
-            Event::Frames(inbound) => {
+            Event::Frames(mut inbound) => {
                 let id = inbound.connection;
+                let mut decoded = inbound.take_inspected::<Vec<Decoded>>().into_iter().flatten();
                 self.machine.freeze_clocks();
                 for frame in inbound.into_frames() {
-                    self.handle_frame(id, &frame);
+                    self.handle_frame(id, &frame, decoded.next());
                 }
                 self.machine.resume_clocks();
             }
@@ -65,18 +66,34 @@ impl Shell {
         }
     }
 
-    pub(super) fn handle_frame(&mut self, id: ConnectionId, frame: &Bytes) {
+    pub(super) fn handle_frame(
+        &mut self,
+        id: ConnectionId,
+        frame: &Bytes,
+        decoded: Option<Decoded>,
+    ) {
         let Some(known) = self.peers.get(id) else { return };
         // A peer that has not said who it is can only say that.
         let peer = known.peer.unwrap_or_else(nobody);
         let waits_for_hello = known.dialed.is_some() && known.peer.is_none();
-        match wire::decode(frame, peer, self.peers.me.node) {
+        let (envelope, prepared) = match decoded {
+            Some(Decoded { envelope, prepared }) => {
+                (envelope.map(|of| Envelope { from: peer.endpoint(of.from.role), ..of }), prepared)
+            }
+            None => (wire::decode(frame, peer, self.peers.me.node), None),
+        };
+        match envelope {
             Ok(envelope)
                 if waits_for_hello && !matches!(envelope.message, Message::NodeHello(_)) =>
             {
                 self.hold_back(id, frame);
             }
-            Ok(envelope) => self.handle_envelope(id, envelope),
+            Ok(envelope) => {
+                let number = envelope.message.commit_request().map(|request| request.request);
+                self.prepared = number.map(|number| (id, number)).zip(prepared);
+                self.handle_envelope(id, envelope);
+                self.prepared = None;
+            }
             Err(error @ WireError::Malformed(_)) => {
                 tracing::info!(target: TARGET, connection = %id, %error, "closing");
                 known.connection.close(CloseCode::PROTOCOL, &error.to_string());
@@ -262,9 +279,15 @@ impl Shell {
             let message = common::message::LockSource::OldRelease.into();
             self.step(Input::Message(Envelope { message, ..envelope }));
         }
-        match self.preparer.is_wanted_for(&envelope.message) {
-            true => self.prepare(Request { connection, envelope }),
-            false => self.step(Input::Message(envelope)),
+        // A refusal replaces a request with one of another kind.
+        let request = envelope.message.commit_request().filter(|of| of.kind == CommitKind::User);
+        let key = request.map(|request| (connection, request.request));
+        if let Some((_, prepared)) = self.prepared.take_if(|(of, _)| Some(*of) == key) {
+            self.step(Input::Prepared(envelope, prepared));
+        } else if self.preparer.is_wanted_for(&envelope.message) {
+            self.prepare(Request { connection, envelope });
+        } else {
+            self.step(Input::Message(envelope));
         }
     }
 

@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 use common::archive::Response;
 use common::internal::Feature;
 use common::register::{RegisterAnswer, RegisterState};
-use common::transport::{CloseCode, Event};
+use common::transport::{CloseCode, ConnectionId, Event};
 use common::wire::Envelope;
-use common::{Epoch, Halt, Message, Note, Role, Time};
+use common::{Epoch, Halt, Message, Note, RequestId, Role, Time};
 use futures_util::future::LocalBoxFuture;
 use node::Readiness;
 use node::internal::{Action, Input, Prepared};
@@ -80,6 +80,8 @@ pub struct Shell {
     network: Network,
     proxy_threads: ProxyThreads,
     preparer: Preparer,
+    /// A network thread's checks of the commit that is being dispatched.
+    prepared: Option<((ConnectionId, RequestId), Box<Prepared>)>,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     services: Services,
@@ -265,6 +267,7 @@ impl Shell {
             self.retry_register_copy();
         }
         self.services.share_catalog(self.machine.node());
+        self.preparer.share_catalog(self.machine.node());
         if let Some(snapshot) = self.machine.catalog_snapshot() {
             self.catalog_file.save_if_due(snapshot);
         }

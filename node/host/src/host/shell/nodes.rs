@@ -150,7 +150,7 @@ impl Shell {
         self.watches.add(hello.peer);
         self.dial_due_watches(Instant::now());
         for frame in held {
-            self.handle_frame(id, &frame);
+            self.handle_frame(id, &frame, None);
         }
     }
 

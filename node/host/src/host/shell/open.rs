@@ -66,6 +66,7 @@ impl Shell {
         let tls = certificates(config)?;
         let reloader = Reloader::start(config, &tls.accepting, &tls.own_client)?;
         let network = Network::bind(config, &tls)?;
+        let preparer = Preparer::new(&config.knobs, network.endpoint(), peer.node);
         let credentials = Credentials::new(config, tls.accepting, reloader)?;
 
         let bound = network.endpoint().local_addr().unwrap_or(config.listen);
@@ -98,7 +99,8 @@ impl Shell {
             watches: Default::default(),
             network,
             proxy_threads,
-            preparer: Preparer::new(&config.knobs),
+            preparer,
+            prepared: None,
             register,
             services,
             catalog_file,
