@@ -46,7 +46,8 @@ impl Proxy {
         let Some(pair) = oldest.pair else { return false };
         let has_turn = self.known_committed.max(self.catalog.through()) >= pair.previous;
         let waited = cx.now.since(oldest.since.max(self.replied_at));
-        let shares_links = self.plan.proxies.iter().filter(|of| of.node == cx.me.node).count() > 1;
+        // Another proxy's bytes can be ahead of a request, or of its response.
+        let shares_links = self.plan.proxies.len() > 1;
         let bytes_ahead = match has_turn {
             true if oldest.arrived_at.is_some() => 0,
             true if !shares_links => self.batches.iter().map(Batch::bytes).sum(),
