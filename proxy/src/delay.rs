@@ -99,9 +99,9 @@ impl Proxy {
         let is_bound =
             !transaction.request.reads.is_empty() || !cx.has_bug(InjectedBug::BlindWritersUnbound);
         if let Some(id) = self.reservations.blocking(&transaction).filter(|_| is_bound) {
-            // Its client then sends each transaction alone, and only those that must wait do.
-            if matches!(transaction.form, Form::Batch(_)) {
-                let refusal = Refusal::new(Code::Conflict, "the batch writes reserved keys");
+            // After this code, clients of all releases send each transaction alone.
+            if matches!(transaction.form, Form::Appends | Form::Batch(_)) {
+                let refusal = Refusal::new(Code::Malformed, "a batch cannot wait for reserved keys");
                 return self.refuse_at_gate(cx, transaction, refusal);
             }
             if until > cx.now {
@@ -111,7 +111,7 @@ impl Proxy {
             }
             if self.reservations.is_read_by(id, &transaction) {
                 let detail = "a transaction that keeps losing has reserved these keys";
-                let refusal = Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS);
+                let refusal = Refusal::later(Code::Conflict, detail, RETRY_AFTER_MS);
                 return self.refuse_at_gate(cx, transaction, refusal);
             }
             self.reservations.end(id);

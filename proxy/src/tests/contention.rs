@@ -60,7 +60,7 @@ fn after_two_seconds_a_reader_is_refused_and_a_blind_writer_ends_the_reservation
     reserve(&mut world, 1, 10_000);
     world.send(client(2), 0, CommitRequest { reads: points(&["k"]), ..write(1, &["k"]) });
     world.run_for(2100);
-    assert_eq!(world.refusals(client(2)), [(1, Code::Overloaded)]);
+    assert_eq!(world.refusals(client(2)), [(1, Code::Conflict)]);
     assert_eq!(world.proxies[0].contention().reservation_count, 1);
     assert!(is_committed(&world.settle(client(2), 0, &write(2, &["k"]))));
     assert_eq!(world.proxies[0].contention().reservation_count, 0);
@@ -115,7 +115,7 @@ fn a_batch_that_writes_a_reserved_key_is_sent_back_to_be_split() {
     reserve(&mut world, 1, 5000);
     world.send(client(2), 0, CommitBatch { request: write(1, &["k"]), indexes: vec![0] });
     world.run_for(10);
-    assert_eq!(world.refusals(client(2)), [(1, Code::Conflict)]);
+    assert_eq!(world.refusals(client(2)), [(1, Code::Malformed)]);
 }
 
 fn serving() -> World {

@@ -54,6 +54,8 @@ impl Application {
                     }
                 }
                 Some(event) => apply(&mut tables, event, has_old_rows),
+                // On a slow network, the waits for idle tables would add up to minutes.
+                None if self.workload.is_stopping.get() => break,
                 None => {}
             }
         }

@@ -3,7 +3,7 @@
 //! A lock's conflict key is `'l'` and its name; a row's is [`conflict_key`].
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::{conflict_key, conflict_key_end};
@@ -32,7 +32,7 @@ pub(crate) struct Buffer {
     /// In the order in which they are declared, which is how a conflict report counts them.
     pub(crate) reads: BTreeMap<ConflictRange, Read>,
     /// The first reads of rows since this was set, for a reservation.
-    pub(crate) noted_reads: Option<Vec<ConflictRange>>,
+    pub(crate) noted_reads: Option<BTreeSet<ConflictRange>>,
     /// The names that it has looked up, once it has ended. They are declared after `reads`.
     pub(crate) names: Vec<Arc<Entry>>,
     /// By conflict key: the row's key and new value. Locks and the ends of streams have neither.
@@ -140,7 +140,7 @@ impl Buffer {
             }
         };
         if let Some(noted) = self.noted_reads.as_mut().filter(|of| of.len() < RESERVED_RANGES_MAX) {
-            noted.push(range.clone());
+            noted.insert(range.clone());
         }
         self.reads.insert(range, Read { name, schema, row_count });
     }

@@ -273,10 +273,10 @@ impl Transaction {
     /// Notes the following reads of rows, for [`Attempts::reserve_reads`](crate::Attempts::reserve_reads).
     #[doc(hidden)]
     pub fn note_reads(&self) -> Result<()> {
-        self.update(|open| Ok(open.buffer.noted_reads.replace(Vec::new()))).map(drop)
+        self.update(|open| Ok(open.buffer.noted_reads.replace(BTreeSet::new()))).map(drop)
     }
 
-    pub(crate) fn take_noted_reads(&self) -> Result<Vec<ConflictRange>> {
+    pub(crate) fn take_noted_reads(&self) -> Result<BTreeSet<ConflictRange>> {
         self.update(|open| Ok(open.buffer.noted_reads.take().unwrap_or_default()))
     }
 
