@@ -12,6 +12,9 @@ use common::{Code, Cx, Endpoint, InjectedBug, Knobs, Mark, Refusal, Time};
 use crate::batch::{Form, Transaction};
 use crate::{DELAY, Proxy, RETRY_AFTER_MS};
 
+/// From this delay on, a client does not take `overloaded` for congestion, and keeps its window.
+const THROTTLED_RETRY_AFTER_MS: u32 = 500;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delays {
     /// In the order of their arrival.
@@ -53,7 +56,7 @@ impl Proxy {
                 let name = self.catalog.get().name(table).unwrap_or_default();
                 let detail =
                     format!("table {name:?} is throttled until its servers have caught up");
-                let refusal = Refusal::later(Code::Overloaded, detail, RETRY_AFTER_MS);
+                let refusal = Refusal::later(Code::Overloaded, detail, THROTTLED_RETRY_AFTER_MS);
                 self.refuse_at_gate(cx, transaction, refusal);
             }
         }
@@ -101,7 +104,8 @@ impl Proxy {
         if let Some(id) = self.reservations.blocking(&transaction).filter(|_| is_bound) {
             // After this code, clients of all releases send each transaction alone.
             if matches!(transaction.form, Form::Appends | Form::Batch(_)) {
-                let refusal = Refusal::new(Code::Malformed, "a batch cannot wait for reserved keys");
+                let refusal =
+                    Refusal::new(Code::Malformed, "a batch cannot wait for reserved keys");
                 return self.refuse_at_gate(cx, transaction, refusal);
             }
             if until > cx.now {

@@ -69,6 +69,7 @@ use super::request::unexpected;
 use super::results::{Committed, Response};
 use super::state::Session;
 use super::timeout::patience_ms;
+use super::window::is_congestion;
 use crate::Error;
 use crate::transaction::{IdChoice, Sealed};
 
@@ -359,7 +360,7 @@ impl Session {
     ) {
         let Some(key) = self.cluster.settle_commit(from, reply.request) else { return };
         match &reply.outcome {
-            CommitOutcome::Refused(refusal) if refusal.code() == Code::Overloaded => {
+            CommitOutcome::Refused(refusal) if is_congestion(refusal) => {
                 self.window.shrink(self.cluster.outstanding_count());
             }
             _ => self.window.grow(cx.knobs.client_in_flight_max),
