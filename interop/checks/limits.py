@@ -110,7 +110,7 @@ def copy(frontend: Frontend) -> None:
 
 
 def append_items(cluster: Millrace) -> None:
-    body = json.dumps({"appends": [{"stream": "events", "value": "x" * 190}] * 199_999}).encode()
+    body = json.dumps({"appends": [{"stream": "events", "value": "x" * 190}] * 199_990}).encode()
     url, headers = f"http://{cluster.api[1]}/v1/append", {"Content-Type": "application/json"}
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
