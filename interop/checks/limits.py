@@ -125,6 +125,6 @@ def produce(cluster: Millrace) -> None:
     limits = {"batch.size": size, "message.max.bytes": size, "batch.num.messages": 1_000_000}
     queue = {"queue.buffering.max.messages": 0, "linger.ms": 60_000}
     producer = Producer({"bootstrap.servers": cluster.bootstrap, **limits, **queue})
-    for _ in range(1_000_000):
-        producer.produce("events", b"x" * 20, on_delivery=lambda error, _: errors.append(error))
+    for _ in range(250_000):
+        producer.produce("events", b"x" * 115, on_delivery=lambda error, _: errors.append(error))
     expect(producer.flush(120) == 0 and not any(errors), f"the batch has failed: {set(map(str, errors))}")
