@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
 from interop.checks.reader_costs import install_package
 from interop.harness import DIE_WITH_PARENT, Context, Failure, expect, run
@@ -122,9 +123,11 @@ def append_items(cluster: Millrace) -> None:
 def produce(cluster: Millrace) -> None:
     size = 31 << 20
     errors: list[object] = []
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    admin.create_topics([NewTopic("large", 1, config={"max.message.bytes": str(2 * size)})])["large"].result()
     limits = {"batch.size": size, "message.max.bytes": size, "batch.num.messages": 1_000_000}
     queue = {"queue.buffering.max.messages": 0, "linger.ms": 60_000}
     producer = Producer({"bootstrap.servers": cluster.bootstrap, **limits, **queue})
     for _ in range(250_000):
-        producer.produce("events", b"x" * 115, on_delivery=lambda error, _: errors.append(error))
+        producer.produce("large", b"x" * 100, on_delivery=lambda error, _: errors.append(error))
     expect(producer.flush(120) == 0 and not any(errors), f"the batch has failed: {set(map(str, errors))}")
