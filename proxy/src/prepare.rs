@@ -53,6 +53,11 @@ pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Pr
     let ranges = [request.reads.clone(), request.writes.clone()];
     let mut prepared = Prepared { validity: Some(validity), ranges, ..Prepared::default() };
     let Some((definitions, _)) = changes else { return Some(prepared) };
+    // Checking a row against an invalid schema can take any amount of memory.
+    let mut declared = definitions.iter().filter_map(|of| of.properties.as_ref()?.schema.as_ref());
+    if declared.any(|schema| schema.validate().is_err()) {
+        return Some(prepared);
+    }
     for (section, _, schema, encoded) in schemas::typed_sections(catalog, request, &definitions) {
         let verdict = schemas::check_section(schema, &encoded());
         prepared.verdicts.push((section, schema.clone(), verdict));
@@ -86,5 +91,47 @@ impl Prepared {
             return self;
         }
         Self { verdicts: self.verdicts, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use common::internal::{NewStream, PropertyChange};
+    use common::record::Record;
+
+    use super::*;
+    use crate::tests::{request, with_records};
+
+    const TABLE: StreamId = StreamId(40);
+
+    #[test]
+    fn rows_are_checked_only_against_a_valid_schema_of_their_own_request() {
+        for (key, verdict_count) in [(vec!["a"], 1), (vec!["a", "a"], 0)] {
+            let mut schema: Schema = "a text primary key".parse().unwrap();
+            schema.is_typed = true;
+            schema.key = key.into_iter().map(str::to_owned).collect();
+            let creation = creation(Some(PropertyChange::first(schema, None)));
+            assert_eq!(prepare_with_row(creation).verdicts.len(), verdict_count);
+        }
+    }
+
+    #[test]
+    fn the_deletion_of_an_unknown_table_does_not_make_it_a_plain_stream() {
+        let mut catalog = Catalog::default();
+        catalog.apply(&creation(None)).unwrap();
+        assert!(
+            prepare_with_row(catalog.deletion(TABLE).unwrap().to_record()).table_writes.is_none()
+        );
+    }
+
+    fn creation(properties: Option<PropertyChange>) -> Record {
+        let new = NewStream { name: "t".into(), kind: Kind::Table, properties };
+        new.records(&Catalog::default(), TABLE).remove(0).1
+    }
+
+    fn prepare_with_row(entry: Record) -> Prepared {
+        let sections = [(StreamId::CATALOG, vec![entry]), (TABLE, vec![Record::put("k", "{}")])];
+        let message = with_records(request(1), &sections).into();
+        prepare(&Knobs::default(), &Catalog::default(), &message).unwrap()
     }
 }

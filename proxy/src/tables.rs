@@ -54,7 +54,8 @@ pub(crate) fn enforce(
 }
 
 pub(crate) fn kind_of(catalog: &Catalog, definitions: &[Entry], stream: StreamId) -> Option<Kind> {
-    let created = || Some(definitions.iter().find(|entry| entry.stream == stream)?.kind);
+    let created =
+        || Some(definitions.iter().find(|of| of.stream == stream && of.is_creation())?.kind);
     catalog.kind(stream).or_else(created)
 }
 

@@ -365,7 +365,7 @@ fn cx<'a>(
     Cx { now, wall: WallTime(now.0 / 1000), knobs, rng, me, out }
 }
 
-fn request(number: u64) -> CommitRequest {
+pub(crate) fn request(number: u64) -> CommitRequest {
     CommitRequest {
         request: RequestId(number),
         answered_below: RequestId(0),
@@ -385,7 +385,10 @@ fn points(keys: &[&str]) -> Ranges {
     Ranges::from_ranges(keys.iter().map(|key| KeyRange::point(key.as_bytes())))
 }
 
-fn with_records(mut request: CommitRequest, sections: &[(StreamId, Vec<Record>)]) -> CommitRequest {
+pub(crate) fn with_records(
+    mut request: CommitRequest,
+    sections: &[(StreamId, Vec<Record>)],
+) -> CommitRequest {
     let mut payload = BytesMut::new();
     for (stream, records) in sections {
         let start = payload.len();

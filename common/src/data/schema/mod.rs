@@ -155,7 +155,8 @@ impl Schema {
         names.chain(&self.source).chain(&self.envelope).map(|name| name.len() + 64).sum()
     }
 
-    pub(crate) fn validate(&self) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn validate(&self) -> Result<(), Refusal> {
         let bytes = self.bytes();
         if bytes > SCHEMA_BYTES_MAX {
             let detail = format!("the schema has {bytes} bytes; the limit is {SCHEMA_BYTES_MAX}");
