@@ -102,6 +102,12 @@ impl Location<'_> {
         self.0.first_damage()
     }
 
+    /// The last version of the object that an error reports as missing or damaged.
+    #[must_use]
+    pub fn damaged_version(error: &Error) -> Option<Version> {
+        error.scope.as_ref().map(|scope| scope.through)
+    }
+
     /// Reads the objects that have `version`, and remembers their damage.
     pub async fn check_version(self, version: Version) -> Result<()> {
         self.0.check_next(version.minus_saturating(1), Depth::Blocks).await.map(drop)

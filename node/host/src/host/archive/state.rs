@@ -39,7 +39,7 @@ pub(super) struct State {
     pub(super) awaited: Version,
     pub(super) read_damage: Damage,
     pub(super) archiver_damage: Damage,
-    /// Damage from before a restart or the end of a term, until it is read again.
+    /// Damage from an error, or from before a restart or the end of a term, until it is read again.
     pub(super) suspects: BTreeSet<Version>,
     pub(super) write_failed_at: Option<Instant>,
     pub(super) reads: u64,
@@ -90,6 +90,10 @@ impl SharedState {
             tracing::warn!(code = error.kind.name(), "{}", error.detail);
             state.logged_at = Some(Instant::now());
         }
+        // Each thread publishes its findings only later, and a stop may come first.
+        let found = Location::damaged_version(error);
+        let new = found.filter(|version| !state.damaged_versions().contains(version));
+        state.suspects.extend(new);
         state.failures += 1;
         state.last_error = Some((Instant::now(), error.to_string()));
     }
