@@ -6,7 +6,7 @@ use common::record::Record;
 use kafka::records::EXPECTED_OFFSET;
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::records::RecordBatchDecoder;
-use millrace_client::{Config, Database};
+use millrace_client::{Config, Database, PullOptions};
 use tests::{SMALL_FILES, TINY_FILES, run};
 
 use crate::kafka::transaction::{HOUR_MS, Open, init_request};
@@ -105,6 +105,38 @@ fn a_transaction_whose_later_parts_are_for_an_earlier_key_can_only_abort() {
     let refused = Kafka::TransactionAbortable.code();
     assert_eq!([true, false].map(|commits| open.end(&mut wire, commits)), [refused, 0]);
     assert_eq!(wire.read_all("t"), []);
+}
+
+#[test]
+fn a_table_is_unfinished_between_the_parts_of_a_transaction_and_then_keeps_its_key() {
+    let (_directory, node, mut wire) = start(TINY_FILES);
+    node.cli(&["table", "create", "rows", "--columns", "a int primary key, b text"]);
+    let open = Open::begin(&mut wire, HOUR_MS);
+    assert_eq!(open.add_topic(&mut wire, "rows"), 0);
+    for a in 0..5 {
+        let row = format!(r#"{{"a":{a},"b":"{}"}}"#, "x".repeat(40_000));
+        open.produce_to(&mut wire, "rows", a, Record::put(format!("[{a}]"), row)).unwrap();
+    }
+    assert_eq!(open.end(&mut wire, true), 0);
+    run(async {
+        let db = Database::connect(Config::local(node.directory())).await.unwrap();
+        let table = db.table("rows").await.unwrap();
+        let mut pull = db.pull(&[table.stream()], PullOptions::new().annotate()).await.unwrap();
+        let mut marks = Vec::new();
+        while let Some(batch) = pull.next_batch().await.unwrap() {
+            marks.extend(batch.records.iter().map(|_| batch.is_unfinished));
+        }
+        assert_eq!(marks, [true, true, true, true, false]);
+
+        let schema = "a int, b text primary key".parse().unwrap();
+        for (is_unfinished, expected) in [(true, Some(Code::SchemaMismatch)), (false, None)] {
+            let mark =
+                db.run(async |tx| tx.set_unfinished("w", &[table.stream()], is_unfinished).await);
+            mark.await.unwrap();
+            let changed = db.run(async |tx| tx.change_key(&table, &schema).await.map(drop)).await;
+            assert_eq!(changed.err().map(|error| error.code()), expected);
+        }
+    });
 }
 
 #[test]

@@ -144,8 +144,16 @@ impl Catalog {
         self.check_change(entry, Schema::check_extends)
     }
 
-    /// Like [`Catalog::check_properties`], for a table that the commit truncates first.
+    /// Like [`Catalog::check_properties`], for a table that the commit truncates first. An unfinished
+    /// writer's remaining rows would have the old key.
     pub fn check_key_change(&self, entry: &Entry) -> Result<(), Refusal> {
+        if let Some(writer) = self.properties(entry.stream).and_then(|of| of.writers.first()) {
+            let detail = format!(
+                "the key cannot change while the writer {writer:?} is unfinished; try again, or if that \
+                 writer is gone, run `millrace stream finish`"
+            );
+            return Err(Refusal::new(Code::SchemaMismatch, detail));
+        }
         self.check_change(entry, |new, old| match new.key.is_empty() || old.key.is_empty() {
             true => Err(mismatch("a table needs a key, and a stream has none")),
             false => Ok(()),

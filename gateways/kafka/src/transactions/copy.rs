@@ -1,12 +1,14 @@
 //! Commits a transaction by copying its staged batches to their partitions.
 //!
 //! Each commit has some batches and the row that says where the others start. The first is also the decision,
-//! and the last has the offsets. For a small transaction they are the same commit.
+//! and the last has the offsets. For a small transaction they are the same commit. Between the two, topics
+//! with a schema are unfinished: table readers join the parts, and no key changes.
 
 use core::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use common::internal::Feature;
 use common::record::borrowed_records;
 use common::schema::Schema;
 use common::{GatewayBug, StreamId, Version};
@@ -77,6 +79,8 @@ impl Gateway {
         let part = self.read_staged(&row, through, bytes_max).await?;
         let has_void_rest = row.status == Status::Ongoing
             && self.has_void_batch(&row, part.rest, through, bytes_max).await?;
+        // A gateway of 0.4.0 might finish the copy, and leave the marks.
+        let may_mark = self.session.feature_level().await?.has(Feature::KeyChanges);
 
         let copied = self.store.commit(Some(Version::ZERO), |state, changes| {
             if current(state) != row
@@ -94,6 +98,9 @@ impl Gateway {
             row.depend_on_staged(changes)?;
             let next = self.write_part(state, changes, &row, &part)?;
             let next = if row.status == Status::Ongoing { epoch.apply(next) } else { next };
+            if next.status != row.status {
+                row.mark_topics(state, changes, may_mark && next.status == Status::Committing);
+            }
             changes.put_transaction(state, id, &next).map(|()| Some(next.status))
         });
         let (status, committed) = copied.await?;
@@ -130,8 +137,8 @@ impl Gateway {
         Ok(false)
     }
 
-    /// Returns the next row. It drops the batches of a topic that was deleted or truncated for a new key
-    /// after the decision, and the offsets of any deleted topic, as that change would after the commit.
+    /// Returns the next row. It drops the batches and offsets of a topic that was deleted after the
+    /// decision, as the deletion would after the commit.
     fn write_part(
         &self,
         state: &State,
@@ -159,6 +166,18 @@ impl Gateway {
             }
         }
         Ok(row.closed(Status::Committed))
+    }
+}
+
+impl TransactionRow {
+    fn mark_topics(&self, state: &State, changes: &mut Changes, is_unfinished: bool) {
+        let writer = format!("kafka/{}", self.producer.id);
+        for stream in self.partitions.keys() {
+            let mark = Some((&*writer, is_unfinished));
+            if let Some(record) = state.catalog.property_change(StreamId(*stream), None, mark) {
+                changes.transaction.record(StreamId::CATALOG, &record);
+            }
+        }
     }
 }
 

@@ -83,7 +83,8 @@ impl Transaction {
     /// settings. The result serves only this attempt's writes, as that of [`Transaction::create_table`].
     ///
     /// Fails with [`Code::Unsupported`] below feature level 5, and the attempt can still commit. Call it
-    /// before any other write of the table.
+    /// before any other write of the table. While the table is [unfinished](Self::set_unfinished), the
+    /// commit fails with [`Code::SchemaMismatch`].
     pub async fn change_key(&self, table: &Table, schema: &Schema) -> Result<Table> {
         let (db, id) = (&self.attempt.db, self.id_of(table)?);
         db.0.session.require(Feature::KeyChanges).await?;
