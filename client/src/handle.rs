@@ -290,7 +290,7 @@ impl SessionHandle {
         streams: Vec<StreamId>,
         after: Version,
     ) -> Result<(), Error> {
-        crate::reset::check_not_replaced(self, &streams, after, |_| true).await
+        crate::reset::check_not_replaced(self, &streams, after).await
     }
 
     /// The stream of this name, if there is one; [`Code::WrongKind`] if it has another kind.

@@ -78,7 +78,9 @@ pub mod internal {
     pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::{cursors_in_deleted_tables, last_cursors_catalog};
-    pub use crate::reset::{CursorMove, DeletedEnd, Rollback, check_pull_start, ends_of_deleted};
+    pub use crate::reset::{
+        CursorMove, DeletedEnd, Rollback, check_pull_start, ends_of_deleted, salvage_refusal,
+    };
     pub use crate::session::catalog::state::Precondition;
     pub use crate::session::input::Input as SessionInput;
     pub use crate::session::request::is_not_served;

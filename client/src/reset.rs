@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::Kind;
+use common::catalog::{Catalog, Kind};
 use common::internal::{LedgerReplica, LedgerScope, Selector};
 use common::message::StreamState;
 use common::retention::Cursor;
@@ -29,7 +29,7 @@ pub struct Rollback {
     restored: Version,
     /// The latest commit time of the history that was kept.
     time: WallTime,
-    /// See [`Catalog::salvaged_through`](common::catalog::Catalog::salvaged_through).
+    /// See [`Catalog::salvaged_through`].
     salvaged_through: Option<Version>,
 }
 
@@ -70,7 +70,8 @@ pub async fn ends_of_deleted(
     Ok(states.iter().map(|state| (state.stream, end(state))).collect())
 }
 
-/// Fails if a pull after a version would miss the end of an earlier stream with one of the names.
+/// Fails if a pull after a version would miss a salvage, or the end of an earlier stream with one of the
+/// names.
 ///
 /// With several streams, the version may come from another one, which is a risk only for tables. It then
 /// checks only the streams that `may_be_successor` selects, and only against earlier tables.
@@ -80,27 +81,59 @@ pub async fn check_pull_start(
     after: Version,
     may_be_successor: impl Fn(StreamId) -> bool,
 ) -> Result<(), Error> {
-    if streams.len() == 1 {
-        return session.check_not_replaced(streams.to_vec(), after).await;
+    if after == Version::ZERO {
+        return Ok(());
     }
-    let checked = Vec::from_iter(streams.iter().copied().filter(|id| may_be_successor(*id)));
-    check_not_replaced(session, &checked, after, |kind| kind == Kind::Table).await
+    let is_alone = streams.len() == 1;
+    let checked = streams.iter().copied().filter(|id| is_alone || may_be_successor(*id));
+    let checked = Vec::from_iter(checked);
+    let selectors = predecessors_after(&checked, after).chain([Selector::acceptances()]);
+    let catalog = session.look_up(selectors.collect()).await?;
+    if Some(after) <= catalog.salvaged_through() {
+        let found = session.look_up(streams.iter().copied().map(Selector::Id).collect()).await?;
+        if streams.iter().any(|id| found.kind(*id) == Some(Kind::Table)) {
+            return Err(salvage_refusal(after));
+        }
+    }
+    check_predecessors(session, &catalog, &checked, after, |kind| is_alone || kind == Kind::Table)
+        .await
+}
+
+/// A version alone does not tell whether its reader has started over since the salvage.
+pub fn salvage_refusal(after: Version) -> Error {
+    let detail = format!(
+        "the cluster was salvaged, and may have lost rows from before {after}: discard the tables' rows, \
+         and read them from the start. Once all readers have, run `millrace cluster accept-restore`"
+    );
+    Error::new(Code::AbandonedVersion, detail)
 }
 
 pub(crate) async fn check_not_replaced(
     session: &SessionHandle,
     streams: &[StreamId],
     after: Version,
-    is_checked: fn(Kind) -> bool,
 ) -> Result<(), Error> {
     if after == Version::ZERO || streams.is_empty() {
         return Ok(());
     }
-    let selectors = streams.iter().map(|id| Selector::PredecessorsAfter(*id, after)).collect();
-    let catalog = session.look_up(selectors).await?;
+    let catalog = session.look_up(predecessors_after(streams, after).collect()).await?;
+    check_predecessors(session, &catalog, streams, after, |_| true).await
+}
+
+fn predecessors_after(streams: &[StreamId], after: Version) -> impl Iterator<Item = Selector> {
+    streams.iter().map(move |id| Selector::PredecessorsAfter(*id, after))
+}
+
+async fn check_predecessors(
+    session: &SessionHandle,
+    catalog: &Catalog,
+    streams: &[StreamId],
+    after: Version,
+    is_checked: impl Fn(Kind) -> bool,
+) -> Result<(), Error> {
     let former = streams.iter().flat_map(|id| catalog.predecessors(*id));
     let former =
-        BTreeSet::from_iter(former.filter(|id| catalog.deleted_kind(*id).is_some_and(is_checked)));
+        BTreeSet::from_iter(former.filter(|id| catalog.deleted_kind(*id).is_some_and(&is_checked)));
     // Newest first: an older stream of a name has an earlier end.
     let mut checked = BTreeSet::new();
     for id in former.into_iter().rev() {

@@ -174,12 +174,13 @@ impl Gateway {
             return Err(Error::new(Code::Trimmed, detail));
         }
         let salvaged = salvaged_through(&self.db, &subscription).await?;
-        if token.is_some_and(|of| {
-            (Version(1)..=salvaged).contains(&of.version) && of.salvaged != salvaged
-        }) {
-            let detail = "the cluster was salvaged, and may have lost rows from before resume_token: discard \
-                          the tables' rows, and start over";
-            return Err(Error::new(Code::AbandonedVersion, detail));
+        // A consumer's cursors tell whether it has started over, as a token does.
+        let unchecked = match token {
+            Some(token) => (token.salvaged != salvaged).then_some(token.version),
+            None => request.after.filter(|_| consumer.is_none()).map(Version),
+        };
+        if let Some(after) = unchecked.filter(|after| (Version(1)..=salvaged).contains(after)) {
+            return Err(client::internal::salvage_refusal(after).into());
         }
         let version = token.map_or(subscription.position(), |token| token.version);
         let latest = self.db.latest_at_least(version.max(subscription.whole_after())).await?;

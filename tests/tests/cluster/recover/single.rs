@@ -7,7 +7,7 @@ use common::message::{ReadRows, RowQuery};
 use common::register::{RegisterOp, RegisterOutcome};
 use common::{Code, StreamId, Version};
 use millrace::register::FileRegister;
-use millrace_client::{Config, Database, Start, TablePosition, TableReaderOptions};
+use millrace_client::{Config, Database, PullOptions, Start, TablePosition, TableReaderOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{Node, Place, TINY_FILES, files, frames, run, segment_path};
@@ -196,11 +196,18 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
         assert_eq!(pull(&node, &token)[0]["error"]["code"], "abandoned_version");
         let token = pull(&node, &json!(""))[1]["resume_token"].take();
         assert_eq!(pull(&node, &token).last().unwrap()["done"], true);
+        let read_through = copies[1].1.through;
+        let after = api::pull(&node, json!({"streams": ["t"], "after": read_through.0}));
+        assert_eq!(after[0]["error"]["code"], "abandoned_version");
+        let after = PullOptions::new().start(Start::After(read_through));
+        assert_eq!(db.pull(&[&table], after).await.unwrap_err().code(), Code::AbandonedVersion);
+        let from = read_through.0.to_string();
+        assert_fails(node.try_cli(&["pull", "t", "--from", &from]), 3, "abandoned_version");
         assert_eq!(next_commit(&mut running).await.0, "reset t; t kept=v");
         assert_eq!(without_cursor.next_event().await.unwrap_err().code(), Code::AbandonedVersion);
         let mut resumed = read(TableReaderOptions::new().resume(position)).await;
         assert_eq!(next_commit(&mut resumed).await.0, "reset t; t kept=v");
-        let starts = [Start::Oldest, Start::After(copies[1].1.through)];
+        let starts = [Start::Oldest, Start::After(read_through)];
         for ((name, copy), start) in copies.iter_mut().zip(starts) {
             let options = options().start(start);
             let error = copy.catch_up(&db, name, &[&table], options.clone()).await.unwrap_err();
