@@ -2,6 +2,7 @@
 
 Meanwhile it is killed, and the tables are compacted, truncated, altered, replaced and restored.
 Then it copies a captured table through changes of its key and columns.
+A stopped subscription finishes a dropped table.
 """
 
 import json
@@ -72,6 +73,16 @@ SOURCE_CHANGES = (
     "INSERT INTO items SELECT n, 0, n, 'y', repeat('z', 9000) FROM generate_series(10, 600) n",
     "ALTER TABLE items DROP n; DELETE FROM items WHERE id = 4",
 )
+FINISH_DROPPED = """
+with millrace.connect(dir="data") as db:
+    if sys.argv[1] == "subscribe":
+        db.subscribe("late", [db.table("gone")]).close()
+    else:
+        with db.subscribe("late", db.dropped_tables("late")) as feed:
+            batch = feed.next_batch()
+            feed.checkpoint(batch.version)
+        print([(record.stream, record.key) for record in batch.records], db.dropped_tables("late"))
+"""
 
 
 def check(context: Context) -> str:
@@ -115,9 +126,20 @@ def check(context: Context) -> str:
             compare(frontend, directory / "copy.duckdb")
             copy.start()
     copy.kill()
+    finish_dropped(frontend, directory / "finish.py")
     copy_captured(context, node, frontend)
     event_count = 2 * len(events) + len(SOURCE_CHANGES)
     return f"the sums agree in {len(commits(copy))} commits, and the rows after {event_count} events"
+
+
+def finish_dropped(frontend: Frontend, script: Path) -> None:
+    script.write_text(PRELUDE + FINISH_DROPPED)
+    execute(frontend, "CREATE TABLE gone (id int PRIMARY KEY)")
+    run(sys.executable, script, "subscribe")
+    execute(frontend, "INSERT INTO gone VALUES (1)")
+    execute(frontend, "DROP TABLE gone")
+    printed = run(sys.executable, script, "finish").strip()
+    expect(printed == "[('gone', b'[1]')] []", f"the dropped table's consumer printed {printed}")
 
 
 def copy_captured(context: Context, node: Millrace, frontend: Frontend) -> None:
