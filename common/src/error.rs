@@ -4,6 +4,9 @@ use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// How long the writers of a throttled table are asked to wait. Congestion asks for less.
+const THROTTLE_MS: u32 = 500;
+
 /// What the reader of an error should do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Class {
@@ -238,6 +241,21 @@ impl Refusal {
         Self { retry_after_ms, ..Self::new(code, detail) }
     }
 
+    /// For the writers of one table. Its long delay tells it from congestion, under a code that all releases
+    /// retry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn throttle(detail: impl Into<String>) -> Self {
+        Self::later(Code::Overloaded, detail, THROTTLE_MS)
+    }
+
+    /// Whether the proxy has too many requests, whatever they write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_congestion(&self) -> bool {
+        self.code() == Code::Overloaded && self.retry_after_ms < THROTTLE_MS
+    }
+
     /// The code.
     #[must_use]
     pub const fn code(&self) -> Code {
@@ -248,6 +266,12 @@ impl Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_throttle_is_no_congestion() {
+        assert!(Refusal::later(Code::Overloaded, "", 100).is_congestion());
+        assert!(!Refusal::throttle("").is_congestion());
+    }
 
     #[test]
     fn numbers_are_unique_and_round_trip() {

@@ -12,9 +12,6 @@ use common::{Code, Cx, Endpoint, InjectedBug, Knobs, Mark, Refusal, Time};
 use crate::batch::{Form, Transaction};
 use crate::{DELAY, Proxy, RETRY_AFTER_MS};
 
-/// From this delay on, a client does not take `overloaded` for congestion, and keeps its window.
-const THROTTLED_RETRY_AFTER_MS: u32 = 500;
-
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delays {
     /// In the order of their arrival.
@@ -56,8 +53,7 @@ impl Proxy {
                 let name = self.catalog.get().name(table).unwrap_or_default();
                 let detail =
                     format!("table {name:?} is throttled until its servers have caught up");
-                let refusal = Refusal::later(Code::Overloaded, detail, THROTTLED_RETRY_AFTER_MS);
-                self.refuse_at_gate(cx, transaction, refusal);
+                self.refuse_at_gate(cx, transaction, Refusal::throttle(detail));
             }
         }
     }

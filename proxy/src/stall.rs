@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use common::internal::transfer_time_max;
 use common::message::Stalled;
-use common::{Cx, Endpoint};
+use common::{Cx, Endpoint, Time};
 
 use crate::Proxy;
 use crate::batch::{Batch, Phase};
@@ -34,7 +34,7 @@ impl Proxy {
         if !self.is_serving || is_early {
             return;
         }
-        let waits_for = self.stalled(cx, patience);
+        let waits_for = self.stalled(cx.now, patience);
         if !waits_for.is_empty() {
             self.stall_told_at = cx.now;
             cx.send(self.plan.leader, self.plan.epoch, Stalled { waits_for });
@@ -57,8 +57,8 @@ impl Proxy {
     }
 
     /// The roles that have kept the oldest batch waiting for longer than `patience`.
-    fn stalled(&self, cx: &Cx<'_>, patience: Duration) -> Vec<Endpoint> {
-        let (now, Some(oldest)) = (cx.now, self.batches.front()) else { return Vec::new() };
+    fn stalled(&self, now: Time, patience: Duration) -> Vec<Endpoint> {
+        let Some(oldest) = self.batches.front() else { return Vec::new() };
         if now.since(oldest.since) < patience {
             return Vec::new();
         }

@@ -69,7 +69,6 @@ use super::request::unexpected;
 use super::results::{Committed, Response};
 use super::state::Session;
 use super::timeout::patience_ms;
-use super::window::is_congestion;
 use crate::Error;
 use crate::transaction::{IdChoice, Sealed};
 
@@ -360,7 +359,8 @@ impl Session {
     ) {
         let Some(key) = self.cluster.settle_commit(from, reply.request) else { return };
         match &reply.outcome {
-            CommitOutcome::Refused(refusal) if is_congestion(refusal) => {
+            // A table's throttle must not hold back the session's other commits.
+            CommitOutcome::Refused(refusal) if refusal.is_congestion() => {
                 self.window.shrink(self.cluster.outstanding_count());
             }
             _ => self.window.grow(cx.knobs.client_in_flight_max),

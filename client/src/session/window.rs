@@ -10,16 +10,6 @@
 //! abandoned requests would stay in the proxy's queue. Source of the idea: additive increase, multiplicative
 //! decrease (Chiu and Jain, 1989).
 
-use common::{Code, Refusal};
-
-/// A proxy asks the writers of a throttled table to wait at least so long.
-const THROTTLED_MS_MIN: u32 = 500;
-
-/// A table's throttle must not hold back the session's other commits. Its writers wait anyway.
-pub(super) fn is_congestion(refusal: &Refusal) -> bool {
-    refusal.code() == Code::Overloaded && refusal.retry_after_ms < THROTTLED_MS_MIN
-}
-
 /// The limit on outstanding commit requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Window {
@@ -52,12 +42,6 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_throttle_is_no_congestion() {
-        let refusals = [100, 500].map(|ms| Refusal::later(Code::Overloaded, "", ms));
-        assert_eq!(refusals.each_ref().map(is_congestion), [true, false]);
-    }
 
     #[test]
     fn it_closes_by_half_and_opens_one_by_one() {
