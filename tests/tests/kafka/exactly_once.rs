@@ -1,5 +1,7 @@
 //! Transactions, conditional produce and the commit version header.
 
+use std::time::Duration;
+
 use client::Transaction;
 use common::Code;
 use common::record::Record;
@@ -105,6 +107,36 @@ fn a_transaction_whose_later_parts_are_for_an_earlier_key_can_only_abort() {
     let refused = Kafka::TransactionAbortable.code();
     assert_eq!([true, false].map(|commits| open.end(&mut wire, commits)), [refused, 0]);
     assert_eq!(wire.read_all("t"), []);
+}
+
+#[test]
+fn a_key_change_beside_a_large_commit_either_aborts_it_or_follows_all_its_rows() {
+    for round in 0..6 {
+        let (_directory, node, mut wire) = start(TINY_FILES);
+        node.cli(&["table", "create", "rows", "--columns", "a int primary key, b text"]);
+        node.cli(&["cursor", "create", "rows", "holder"]);
+        let open = Open::begin(&mut wire, HOUR_MS);
+        for sequence in 0..40 {
+            open.produce(&mut wire, sequence, large(sequence)).unwrap();
+        }
+        assert_eq!(open.add_topic(&mut wire, "rows"), 0);
+        open.produce_to(&mut wire, "rows", 0, Record::put("[1]", r#"{"a":1,"b":"x"}"#)).unwrap();
+        run(async {
+            let db = Database::connect(Config::local(node.directory())).await.unwrap();
+            let (old, schema) =
+                (db.table("rows").await.unwrap(), "a int, b text primary key".parse().unwrap());
+            let ended = std::thread::spawn(move || open.end(&mut wire, true));
+            tokio::time::sleep(Duration::from_millis(round * round)).await;
+            while let Err(error) =
+                db.run(async |tx| tx.change_key(&old, &schema).await.map(drop)).await
+            {
+                assert_eq!(error.code(), Code::SchemaMismatch, "{error}");
+            }
+            let is_committed = ended.join().unwrap() == 0;
+            let pulled = node.cli(&["pull", "rows", "--from=0"]).json();
+            assert_eq!(pulled.iter().any(|record| record["op"] == "put"), is_committed, "{round}");
+        });
+    }
 }
 
 #[test]

@@ -77,6 +77,7 @@ impl Gateway {
         let bytes_max = if bytes <= atomic_max { atomic_max } else { atomic_max / PART_DIVISOR };
         let _reservation = self.produce_budget.reserve(bytes.min(bytes_max));
         let part = self.read_staged(&row, through, bytes_max).await?;
+        let schemas = row.key_schemas(&self.store.state());
         let has_void_rest = row.status == Status::Ongoing
             && self.has_void_batch(&row, part.rest, through, bytes_max).await?;
         // A gateway of 0.4.0 might finish the copy, and leave the marks.
@@ -84,6 +85,7 @@ impl Gateway {
 
         let copied = self.store.commit(Some(Version::ZERO), |state, changes| {
             if current(state) != row
+                || row.key_schemas(state) != schemas
                 || row.producer_rows(state).any(|of| of.position.version > through)
             {
                 return Ok(Some(row.status));
@@ -170,6 +172,10 @@ impl Gateway {
 }
 
 impl TransactionRow {
+    fn key_schemas(&self, state: &State) -> Vec<Option<Arc<Schema>>> {
+        self.partitions.keys().map(|id| state.catalog.key_schema(StreamId(*id)).cloned()).collect()
+    }
+
     fn mark_topics(&self, state: &State, changes: &mut Changes, is_unfinished: bool) {
         let writer = format!("kafka/{}", self.producer.id);
         for stream in self.partitions.keys() {
