@@ -174,7 +174,7 @@ codes! {
     /// The idempotency id belongs to a commit that wrote to other streams. Use a new id for each transaction.
     242 IdReused "id_reused" FixRequest,
     /// A restore has taken back the commits up to this position. Undo or accept their effects, and continue
-    /// at the position that the detail names.
+    /// at the position that the detail names. After a salvage, read the tables from the start.
     243 AbandonedVersion "abandoned_version" FixRequest,
     /// Another consumer of this name has advanced the cursor. Run one consumer for each name, and subscribe
     /// again.

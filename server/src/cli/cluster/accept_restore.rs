@@ -13,8 +13,8 @@ use crate::cli::output::Output;
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  millrace cluster accept-restore --dir ./data\n\n\
     After a restore or salvage, a table's cursors and Kafka groups are refused, because their\n\
-    consumers may have rows from lost commits. Run this if nothing was lost, or once they have\n\
-    discarded those rows.")]
+    consumers may have rows from lost commits. After a salvage, so are pulls from an earlier\n\
+    version. Run this if nothing was lost, or once they have discarded those rows.")]
 pub(crate) struct AcceptRestoreArgs {
     #[command(flatten)]
     connect: ConnectArgs,
