@@ -337,6 +337,7 @@ impl Proxy {
             failed: None,
             ordinals: Default::default(),
             prepared: self.prepared.take(),
+            is_throttled: false,
         };
         if let Some(refusal) = refusal {
             return self.finish(cx, transaction, CommitOutcome::Refused(refusal));

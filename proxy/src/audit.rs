@@ -215,6 +215,7 @@ mod tests {
             failed,
             ordinals: Default::default(),
             prepared: None,
+            is_throttled: false,
         });
         let header = Header {
             is_disk_full: true,

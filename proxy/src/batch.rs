@@ -63,6 +63,8 @@ pub(crate) struct Transaction {
     pub(crate) arrived: Time,
     /// Its part of `proxy_bytes_max`.
     pub(crate) charge: Charge,
+    /// Whether it counts towards the rates of throttled tables.
+    pub(crate) is_throttled: bool,
     /// The streams that it creates or deletes.
     pub(crate) definitions: Vec<Entry>,
     /// Its changes to the retention of streams.

@@ -33,12 +33,12 @@ struct Delayed {
 
 impl Proxy {
     /// Takes a transaction that has passed the catalog check.
-    pub(crate) fn delay_or_gather(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
+    pub(crate) fn delay_or_gather(&mut self, cx: &mut Cx<'_>, mut transaction: Transaction) {
         let until = transaction.arrived.plus(wait_max(cx.knobs)).max(cx.now);
         // The other writers keep the rest of the proxy's memory.
         let has_room = self.delays.bytes < cx.knobs.proxy_bytes_max / 2;
         let until = if has_room { until } else { cx.now };
-        match self.throttles.admit(cx.now, &transaction, until.since(cx.now)) {
+        match self.throttles.admit(cx.now, &mut transaction, until.since(cx.now)) {
             Ok(Duration::ZERO) => self.gather_unless_reserved(cx, transaction, until),
             Ok(wait) => {
                 self.delays.throttled_count += 1;

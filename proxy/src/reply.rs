@@ -58,7 +58,10 @@ impl Proxy {
         transaction: Transaction,
         outcome: CommitOutcome,
     ) {
-        let Transaction { client, request, charge, form, prepared, .. } = transaction;
+        let Transaction { client, request, charge, form, prepared, is_throttled, .. } = transaction;
+        if is_throttled && !is_committed(&outcome) {
+            self.throttles.refund(&request);
+        }
         let was_admitted = charge.bytes() > 0;
         self.admission.give_back(charge);
         if request.kind == CommitKind::Recovery && is_committed(&outcome) {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use common::message::SectionEntry;
+use common::message::{CommitRequest, SectionEntry};
 use common::table::write_cost;
 use common::{StreamId, Time};
 
@@ -47,13 +47,12 @@ impl Throttles {
     pub(crate) fn admit(
         &mut self,
         now: Time,
-        Transaction { request, form, .. }: &Transaction,
+        Transaction { request, form, is_throttled, .. }: &mut Transaction,
         wait_max: Duration,
     ) -> Result<Duration, StreamId> {
         if self.0.is_empty() {
             return Ok(Duration::ZERO);
         }
-        let cost_of = |of: &SectionEntry| write_cost(of.record_count.into(), of.bytes.into());
         let throttled = request.sections.iter().filter(|of| self.0.contains_key(&of.stream));
         let costs = Vec::from_iter(throttled.map(|of| (of.stream, cost_of(of))));
         let is_small = costs.iter().map(|(_, cost)| cost).sum::<u64>() < DELAYED_COST_MIN;
@@ -65,10 +64,20 @@ impl Throttles {
             Some((wait, table)) if wait > wait_max && request.lane.is_none() => return Err(table),
             longest => longest.map_or(Duration::ZERO, |(wait, _)| wait.min(wait_max)),
         };
+        *is_throttled = !costs.is_empty();
         for (table, cost) in costs {
             self.0.entry(table).and_modify(|throttle| throttle.backlog += cost);
         }
         Ok(wait)
+    }
+
+    /// For an admitted request that has failed. Otherwise its retry would wait for it, until that is too old.
+    pub(crate) fn refund(&mut self, request: &CommitRequest) {
+        for section in &request.sections {
+            if let Some(throttle) = self.0.get_mut(&section.stream) {
+                throttle.backlog = throttle.backlog.saturating_sub(cost_of(section));
+            }
+        }
     }
 }
 
@@ -81,4 +90,8 @@ impl Throttle {
         self.backlog = backlog.saturating_sub((elapsed.as_secs_f64() * rate) as u64);
         Duration::from_secs_f64(self.backlog as f64 / rate)
     }
+}
+
+fn cost_of(section: &SectionEntry) -> u64 {
+    write_cost(section.record_count.into(), section.bytes.into())
 }

@@ -110,6 +110,20 @@ fn a_higher_rate_shortens_the_wait_behind_earlier_writes() {
 }
 
 #[test]
+fn a_failed_commit_does_not_count_towards_a_throttle() {
+    let mut world = serving();
+    assert!(is_committed(&world.settle(client(2), 0, &write(1, &["k"]))));
+    let report = SpaceReport { table_rates: [(STREAM, 1000)].into(), ..SpaceReport::default() };
+    world.proxies[0].report_space(world.now, report);
+    let bulk = "x".repeat(100_000);
+    let stale =
+        CommitRequest { reads: points(&["k"]), read_version: Version(1), ..append(1, &bulk) };
+    let outcome = world.settle(client(1), 0, &stale);
+    assert!(matches!(outcome, CommitOutcome::Conflict { .. } | CommitOutcome::TooOld { .. }));
+    assert!(is_committed(&world.settle(client(1), 0, &append(2, &bulk))));
+}
+
+#[test]
 fn a_batch_that_writes_a_reserved_key_is_sent_back_to_be_split() {
     let mut world = serving();
     reserve(&mut world, 1, 5000);
