@@ -314,6 +314,9 @@ impl NodeProcess {
                 is_timer_armed = false;
             }
             Input::Timer(TimerKey { role, epoch, timer }) => {
+                if let Some(report) = costs.lag_report(node) {
+                    step_node(node, &mut s, NodeInput::Space(report));
+                }
                 step_node(node, &mut s, NodeInput::Timer(node::TimerKey { role, epoch, timer }));
             }
             Input::Disk(completion) => step_node(node, &mut s, NodeInput::Disk(completion)),

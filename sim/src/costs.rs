@@ -6,7 +6,11 @@ use std::collections::VecDeque;
 use common::message::CommitRequest;
 use common::wire::{self, Envelope};
 use common::{Message, Peer, Time};
-use node::internal::Prepared;
+use node::Node;
+use node::internal::{Prepared, SpaceReport};
+
+/// The table of the load mode's large commits.
+pub(crate) const BULK_TABLE: &str = "bulk";
 
 /// Only the load mode has costs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,6 +21,8 @@ pub(crate) struct Costs {
     pub(crate) range_ns: u64,
     /// For receiving a byte of any message.
     pub(crate) byte_ns: u64,
+    /// The [cost](common::table::write_cost) that the server of [`BULK_TABLE`] applies in a second, if it lags.
+    pub(crate) table_rate: Option<u64>,
 }
 
 /// The commits that another thread is checking, by the time at which it is done.
@@ -24,6 +30,13 @@ pub(crate) struct Costs {
 pub(crate) struct Preparing(VecDeque<(Time, Envelope, Prepared)>);
 
 impl Costs {
+    /// What the node would hear from a lagging table server.
+    pub(crate) fn lag_report(self, node: &Node) -> Option<SpaceReport> {
+        let rate = self.table_rate?;
+        let table = node::internal::catalog(node)?.catalog.find(BULK_TABLE)?;
+        Some(SpaceReport { table_rates: [(table, rate)].into(), ..SpaceReport::default() })
+    }
+
     /// The main thread's time for a message whose records no other thread has checked.
     pub(crate) fn of_message_ns(self, envelope: &Envelope) -> u64 {
         let range_count = match &envelope.message {

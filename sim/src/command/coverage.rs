@@ -141,6 +141,7 @@ pub(super) const fn due_counts(seeds: u64, mode: Mode) -> &'static [&'static str
             "load.slow_nodes",
             "load.large_commits",
             "load.scans",
+            "load.throttled",
         ],
     }
 }

@@ -1,14 +1,15 @@
 //! The load mode: the largest legal requests beside small ones, without a fault.
 //!
-//! Nodes pay CPU time for each record, range and byte, and some seeds have slow links. The timeouts are the
-//! defaults. The limits are [`SCALE`] times lower and the costs as much higher, so that a request at the
-//! limit takes as long as on a real node.
+//! Nodes pay CPU time for each record, range and byte, and some seeds have slow links or a
+//! throttled table. The timeouts are the defaults. The limits are [`SCALE`] times lower and the costs as
+//! much higher, so that a request at the limit takes as long as on a real node.
 //!
 //! | rule | |
 //! |---|---|
 //! | `O22.epochs` | the epoch never changes |
 //! | `O22.finish` | every call succeeds within its timeout |
 //! | `O22.pause` | on fast links, no append to another stream takes over [`APPEND_MS_MAX`] |
+//! | `O22.throttle` | a throttled table takes its large commits no faster than its rate |
 //! | `O20.bytes` | a slow link carries at most 1.5 bytes for each byte needed |
 
 use core::time::Duration;
@@ -27,7 +28,8 @@ use crate::timeline::Recorder;
 use crate::workload::FIRST_CLIENT;
 
 const SCALE: u64 = 48;
-const COSTS: Costs = Costs { record_ns: 2000 * SCALE, range_ns: 500 * SCALE, byte_ns: SCALE };
+const COSTS: Costs =
+    Costs { record_ns: 2000 * SCALE, range_ns: 500 * SCALE, byte_ns: SCALE, table_rate: None };
 const APPEND_MS_MAX: u128 = 500;
 
 /// Runs a seed of the load mode.
@@ -58,7 +60,9 @@ pub(super) fn run_seed(seed: u64, options: &Options, recorder: Option<Recorder>)
 
 impl Run {
     fn through_load(&mut self, mut rng: Prng) -> Result<(), Violation> {
-        self.shared.borrow_mut().costs = Some(COSTS);
+        // A commit of rows at the limit then takes 1 to 3 s of its table's rate.
+        let table_rate = (rng.below(2) == 0).then(|| log_uniform(&mut rng, 1 << 20, 3 << 20));
+        self.shared.borrow_mut().costs = Some(Costs { table_rate, ..COSTS });
         let load = Rc::new(Load::default());
         let mut workload =
             Workload::new(self.clients.len(), Duration::from_millis(10), &self.shared.borrow());
@@ -85,11 +89,17 @@ impl Run {
         if has_fast_links && longest_ms > APPEND_MS_MAX {
             violated!("O22.pause", "a small append took {longest_ms} ms");
         }
+        if let Some((rate, (cost, took))) = table_rate.zip(load.cost_between_row_commits()) {
+            self.count("load.throttled");
+            if took.as_secs_f64() < cost as f64 / rate as f64 {
+                violated!("O22.throttle", "a cost of {cost} took {took:?} at {rate} a second");
+            }
+        }
         self.struck.extend(workload.counts.take());
         self.judge_bulk_bytes()
     }
 
-    /// Returns whether all stay fast. A request at the limit takes 2.5 to 7 s on a slow one.
+    /// Returns whether all stay fast. A request at the limit takes 3 to 7 s on a slow one.
     fn limit_links(&mut self, rng: &mut Prng) -> bool {
         let (name, senders) = match rng.below(3) {
             0 => ("load.slow_client", vec![NodeId(FIRST_CLIENT)]),
@@ -97,7 +107,7 @@ impl Run {
             _ => ("load.fast_links", Vec::new()),
         };
         self.count(name);
-        let bytes_per_second = log_uniform(rng, 150_000, 400_000);
+        let bytes_per_second = log_uniform(rng, 135_000, 300_000);
         for from in &senders {
             for to in self.nodes.iter().filter(|to| *to != from) {
                 self.world.network_mut().limit(*from, *to, bytes_per_second);

@@ -9,10 +9,13 @@
 use core::cell::{Cell, RefCell};
 use core::time::Duration;
 
+use common::Time;
+use common::table::write_cost;
 use futures_util::future::join;
 use millrace_client::{Database, Limits, Range, Result, Stream, Table};
 
 use super::{Application, Phase};
+use crate::costs::BULK_TABLE;
 use crate::workload::FIRST_CLIENT;
 
 const LARGE_CALLS: usize = 2;
@@ -24,7 +27,19 @@ const CONTENDED_ROWS: u64 = 20;
 pub(crate) struct Load {
     pub(crate) failure: RefCell<Option<String>>,
     pub(crate) longest_append: Cell<Duration>,
+    /// The large commits of rows: when each began and ended, and the least that it cost.
+    row_commits: RefCell<Vec<(Time, Time, u64)>>,
     finished_count: Cell<u8>,
+}
+
+impl Load {
+    /// The cost of the first, and the time from its start to the end of the second.
+    pub(crate) fn cost_between_row_commits(&self) -> Option<(u64, Duration)> {
+        let [(began, _, cost), (_, ended, _), ..] = self.row_commits.borrow()[..] else {
+            return None;
+        };
+        Some((cost, ended.since(began)))
+    }
 }
 
 struct Targets {
@@ -43,7 +58,7 @@ impl Application {
         }
         self.executor.sleep(self.workload.tick * 10).await;
         let (caller, result) = match self.node.0 - FIRST_CLIENT {
-            0 => ("a large commit", self.commit_at_limit(&open).await),
+            0 => ("a large commit", self.commit_at_limit(&open, load).await),
             1 => ("a scan", self.scan_and_update(&open).await),
             _ => {
                 let puts = self.while_loaded(load, async || self.put_blindly(&open).await);
@@ -62,11 +77,15 @@ impl Application {
     async fn open_targets(&self) -> Result<Targets> {
         let clock = self.executor.clock.clone();
         let db = Database::on_session(self.session.clone(), clock, Limits::default()).await?;
-        let (bulk, contended) = (db.table("bulk").await?, db.table("contended").await?);
+        let (bulk, contended) = (db.table(BULK_TABLE).await?, db.table("contended").await?);
         Ok(Targets { events: db.stream("events").await?, db, bulk, contended })
     }
 
-    async fn commit_at_limit(&self, Targets { db, bulk, events, .. }: &Targets) -> Result<()> {
+    async fn commit_at_limit(
+        &self,
+        Targets { db, bulk, events, .. }: &Targets,
+        load: &Load,
+    ) -> Result<()> {
         let bytes = self.session.with(|_, cx| cx.knobs.transaction_bytes_max).await? * 9 / 10;
         for _ in 0..LARGE_CALLS {
             let has_rows = self.below(3) > 0;
@@ -74,6 +93,7 @@ impl Application {
             let value = |bytes| Vec::from_iter((0..bytes).map(|_| self.below(256) as u8));
             let (count, value) =
                 if has_rows { (bytes / ROW_BYTES, value(60)) } else { (10, value(bytes / 10)) };
+            let began = self.executor.now();
             db.run(async |tx| {
                 (0..count).try_for_each(|row| match has_rows {
                     true => tx.put(bulk, row.to_be_bytes(), &value),
@@ -81,6 +101,10 @@ impl Application {
                 })
             })
             .await?;
+            if has_rows {
+                let cost = write_cost(count, count * value.len() as u64);
+                load.row_commits.borrow_mut().push((began, self.executor.now(), cost));
+            }
             self.count("load.large_commits");
             self.pause(100).await;
         }
