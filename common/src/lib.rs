@@ -78,7 +78,9 @@ pub mod internal {
     };
     pub use crate::data::catalog::dropped::{is_dropped, mark_dropped};
     pub use crate::data::catalog::new_stream::{NewStream, creates_typed, skipping_ids, skips_ids};
-    pub use crate::data::catalog::properties::{PROPERTIES_HEADER, Properties, PropertyChange};
+    pub use crate::data::catalog::properties::{
+        KAFKA_WRITERS, PROPERTIES_HEADER, Properties, PropertyChange,
+    };
     pub use crate::data::catalog::replica::CatalogReplica;
     pub use crate::data::catalog::snapshot::{CatalogSnapshot, LastBlock};
     pub use crate::data::codec::{KeyCodec, StoredKey};

@@ -159,6 +159,9 @@ fn a_table_is_unfinished_between_the_parts_of_a_transaction_and_then_keeps_its_k
             marks.extend(batch.records.iter().map(|_| batch.is_unfinished));
         }
         assert_eq!(marks, [true, true, true, true, false]);
+        let clear =
+            db.run(async |tx| tx.set_unfinished("__kafka/1", &[table.stream()], false).await);
+        assert_eq!(clear.await.unwrap_err().code(), Code::BadName);
 
         let schema = "a int, b text primary key".parse().unwrap();
         for (is_unfinished, expected) in [(true, Some(Code::SchemaMismatch)), (false, None)] {

@@ -15,6 +15,8 @@ use crate::{Code, Refusal, StreamId};
 
 /// The header, which names its format.
 pub const PROPERTIES_HEADER: &str = "millrace.properties.1";
+/// The prefix of the writers that are committed Kafka transactions. Only a gateway finishes those.
+pub const KAFKA_WRITERS: &str = "__kafka/";
 const WRITERS_MAX: usize = 64;
 const WRITER_BYTES_MAX: usize = 512;
 

@@ -8,7 +8,7 @@ use core::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use common::internal::Feature;
+use common::internal::{Feature, KAFKA_WRITERS};
 use common::record::borrowed_records;
 use common::schema::Schema;
 use common::{GatewayBug, StreamId, Version};
@@ -177,7 +177,7 @@ impl TransactionRow {
     }
 
     fn mark_topics(&self, state: &State, changes: &mut Changes, is_unfinished: bool) {
-        let writer = format!("kafka/{}", self.producer.id);
+        let writer = format!("{KAFKA_WRITERS}{}", self.producer.id);
         for stream in self.partitions.keys() {
             let mark = Some((&*writer, is_unfinished));
             if let Some(record) = state.catalog.property_change(StreamId(*stream), None, mark) {

@@ -1,6 +1,6 @@
 //! Marks a change that takes several commits.
 
-use common::internal::Selector;
+use common::internal::{KAFKA_WRITERS, Selector};
 
 use super::Transaction;
 use crate::schema::deleted;
@@ -17,6 +17,12 @@ impl Transaction {
         streams: &[&Stream],
         is_unfinished: bool,
     ) -> Result<()> {
+        if writer.starts_with(KAFKA_WRITERS) {
+            let detail = format!(
+                "{writer:?} is a committed Kafka transaction, which any node with --kafka finishes"
+            );
+            return Err(Error::new(Code::BadName, detail));
+        }
         let db = &self.attempt.db;
         let selectors = streams.iter().map(|stream| Selector::Id(stream.id)).collect();
         let change = self.change_catalog(selectors, |buffer, catalog| {
