@@ -230,8 +230,8 @@ impl Rollback {
         };
         let detail = format!(
             "the cluster was {event}, and consumer {consumer:?} may have rows of {table:?} from lost \
-             commits. Discard its rows, drop its cursor, and subscribe again. If nothing was lost, run \
-             `millrace cluster accept-restore`"
+             commits. Discard its rows, drop its cursor, and start with a new one. If nothing was lost, \
+             run `millrace cluster accept-restore`"
         );
         Error::new(Code::AbandonedVersion, detail)
     }

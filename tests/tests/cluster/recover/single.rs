@@ -201,6 +201,8 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
         assert_eq!(after[0]["error"]["code"], "abandoned_version");
         let after = PullOptions::new().start(Start::After(read_through));
         assert_eq!(db.pull(&[&table], after).await.unwrap_err().code(), Code::AbandonedVersion);
+        let after = db.read_tables(&["t"], TableReaderOptions::new().after(read_through)).await;
+        assert_eq!(after.unwrap_err().code(), Code::AbandonedVersion);
         let from = read_through.0.to_string();
         assert_fails(node.try_cli(&["pull", "t", "--from", &from]), 3, "abandoned_version");
         assert_eq!(next_commit(&mut running).await.0, "reset t; t kept=v");

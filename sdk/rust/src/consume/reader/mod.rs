@@ -11,7 +11,7 @@ use core::fmt;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use client::internal::Rollback;
+use client::internal::{Rollback, salvage_refusal};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -140,7 +140,13 @@ impl Database {
         let log_id = self.retrying(|| self.0.session.log_id()).await?;
         let selection = options.selection(log_id.unwrap_or_default(), names);
         if let Some(position) = options.position {
-            options.after = Some(self.version_to_resume(position, selection).await?);
+            let is_valid =
+                position.selection == selection && !self.is_salvaged(position.version).await?;
+            options.after = Some(if is_valid { position.version } else { Version::ZERO });
+        } else if let Some(after) = options.after.filter(|_| options.consumer.is_none())
+            && self.is_salvaged(after).await?
+        {
+            return Err(salvage_refusal(after).into());
         }
         let (listed, subscribing) = (Vec::from_iter(tables), options.for_subscription());
         let latest = self.latest_version().await?;
@@ -164,12 +170,10 @@ impl Database {
         Ok(TableReader { events: events.fuse().boxed().into(), checkpointer })
     }
 
-    /// Zero if the caller's rows may not be those of its selection at that position.
-    async fn version_to_resume(&self, position: TablePosition, selection: u64) -> Result<Version> {
+    /// Whether a salvage may have lost rows that were read through this version.
+    async fn is_salvaged(&self, version: Version) -> Result<bool> {
         let rollback = self.retrying(|| Rollback::find(&self.0.session)).await?;
-        let is_salvaged = rollback.is_some_and(|of| of.has_salvaged(position.version));
-        let is_valid = position.selection == selection && !is_salvaged;
-        Ok(if is_valid { position.version } else { Version::ZERO })
+        Ok(rollback.is_some_and(|of| of.has_salvaged(version)))
     }
 
     /// The tables that the caller lacks, beside those that its subscription resets.
