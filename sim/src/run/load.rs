@@ -60,8 +60,8 @@ pub(super) fn run_seed(seed: u64, options: &Options, recorder: Option<Recorder>)
 
 impl Run {
     fn through_load(&mut self, mut rng: Prng) -> Result<(), Violation> {
-        // A commit of rows at the limit then takes 1 to 3 s of its table's rate.
-        let table_rate = (rng.below(2) == 0).then(|| log_uniform(&mut rng, 1 << 20, 3 << 20));
+        // A commit of rows at the limit then takes 3 to 8 s of its table's rate.
+        let table_rate = (rng.below(2) == 0).then(|| log_uniform(&mut rng, 300_000, 800_000));
         self.shared.borrow_mut().costs = Some(Costs { table_rate, ..COSTS });
         let load = Rc::new(Load::default());
         let mut workload =
