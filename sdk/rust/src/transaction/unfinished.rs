@@ -17,13 +17,16 @@ impl Transaction {
         streams: &[&Stream],
         is_unfinished: bool,
     ) -> Result<()> {
-        if writer.starts_with(KAFKA_WRITERS) {
+        let db = &self.attempt.db;
+        // A salvage may have lost the transaction, and kept its mark.
+        if writer.starts_with(KAFKA_WRITERS)
+            && db.look_up(vec![Selector::acceptances()]).await?.salvaged_through().is_none()
+        {
             let detail = format!(
                 "{writer:?} is a committed Kafka transaction, which any node with --kafka finishes"
             );
             return Err(Error::new(Code::BadName, detail));
         }
-        let db = &self.attempt.db;
         let selectors = streams.iter().map(|stream| Selector::Id(stream.id)).collect();
         let change = self.change_catalog(selectors, |buffer, catalog| {
             for stream in streams {
