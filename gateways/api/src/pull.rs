@@ -177,7 +177,7 @@ impl Gateway {
         // A consumer's cursors tell whether it has started over, as a token does.
         let unchecked = match token {
             Some(token) => (token.salvaged != salvaged).then_some(token.version),
-            None => request.after.filter(|_| consumer.is_none()).map(Version),
+            None => request.after.filter(|_| consumer.is_none() && !request.with_rows).map(Version),
         };
         if let Some(after) = unchecked.filter(|after| (Version(1)..=salvaged).contains(after)) {
             return Err(client::internal::salvage_refusal(after).into());
