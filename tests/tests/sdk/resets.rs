@@ -143,6 +143,23 @@ fn a_subscription_delivers_no_version_from_the_deletion_of_its_table_on() {
 }
 
 #[test]
+fn a_feed_and_a_following_pull_end_before_the_deletion_of_their_table() {
+    with_node(async |_, db| {
+        let (table, events) = (db.table("t").await.unwrap(), db.stream("events").await.unwrap());
+        let streams = [table.stream(), &events];
+        let (_service, mut feed) = db.service("s", &streams, Version::ZERO).await.unwrap();
+        let mut pull = db.pull(&streams, PullOptions::new().follow()).await.unwrap();
+        let replace = db.run(async |tx| {
+            tx.delete_table(&table).await?;
+            tx.append(&events, "with the deletion")
+        });
+        replace.await.unwrap();
+        assert_eq!(code(feed.next_update().await), Code::UnknownStream);
+        assert_eq!(code(pull.next_batch().await), Code::UnknownStream);
+    });
+}
+
+#[test]
 fn a_plain_stream_and_a_table_without_records_are_replaced_in_silence() {
     with_node(async |_, db| {
         let (events, empty) = (db.stream("events").await.unwrap(), db.table("t").await.unwrap());

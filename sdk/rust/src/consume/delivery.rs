@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 
-use common::catalog::{Entry, Fork, Kind};
+use common::catalog::{Entry, Kind};
 use common::internal::KeyCodec;
 use futures_util::{Stream, stream};
 
@@ -16,6 +16,7 @@ use super::follower::Follower;
 use super::hold::Hold;
 use super::positions::Positions;
 use super::prefix::created_under;
+use super::reset::salvage_error;
 use super::snapshots::Snapshots;
 use super::{Batch, OnDeletion};
 use crate::{Code, Error, Filter, Offset, Result, StreamId, Version, WallTime};
@@ -52,8 +53,8 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Delivers the versions after `after`. With a prefix or annotations, `positions` includes the catalog.
-    /// It [holds](Hold) its tables through `end_of_scan`.
+    /// Delivers the versions after `after`. With a prefix, annotations or followed tables, `positions` includes
+    /// the catalog. It [holds](Hold) its tables through `end_of_scan`.
     pub(super) fn new(
         cursors: Cursors,
         streams: &[&crate::Stream],
@@ -260,12 +261,10 @@ impl Delivery {
             let mut described = Vec::new();
             for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
                 let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
-                let is_salvage =
-                    Fork::from_record(&found.record).is_some_and(|of| !of.is_rollback());
-                if is_salvage && new.is_empty() && !self.tables.is_empty() {
-                    let detail = "the cluster was salvaged, and may have lost rows that were read: discard \
-                                  the tables' rows, and start over";
-                    let error = Error::new(Code::AbandonedVersion, detail);
+                if let Some(error) = salvage_error(&found.record)
+                    && new.is_empty()
+                    && !self.tables.is_empty()
+                {
                     self.failure.get_or_insert((error, batch.version));
                     return Ok(());
                 }

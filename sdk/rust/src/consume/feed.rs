@@ -6,8 +6,10 @@ use core::convert::Infallible;
 use core::future::pending;
 use core::pin::pin;
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use common::catalog::Entry;
 use futures_channel::{mpsc, oneshot};
 use futures_util::future::{BoxFuture, Either, Shared, select};
 use futures_util::{FutureExt, StreamExt};
@@ -15,7 +17,8 @@ use futures_util::{FutureExt, StreamExt};
 use super::Batch;
 use super::cursors::Cursors;
 use super::follower::Follower;
-use crate::{Result, Version};
+use super::reset::salvage_error;
+use crate::{Code, Error, Result, StreamId, Version};
 
 /// The least time between two commits of the cursor.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(250);
@@ -27,6 +30,10 @@ pub(super) type Waiter = (Version, oneshot::Sender<Version>);
 #[derive(Debug)]
 pub struct Feed {
     follower: Follower,
+    /// Those among its streams. With any, it also reads the catalog.
+    tables: BTreeSet<StreamId>,
+    /// Ends the feed after its unconfirmed update.
+    failure: Option<Error>,
     cursors: Cursors,
     waiters: Waiters,
     unconfirmed: Option<Update>,
@@ -73,6 +80,7 @@ impl Feed {
             if let Some(update) = &self.unconfirmed {
                 return Ok(update.clone());
             }
+            self.failure.clone().map_or(Ok(()), Err)?;
             self.waiters.advance(self.follower.through);
             let checkpoint = self.checkpoint.clone().map_or(Either::Right(pending()), Either::Left);
             let event = match select(checkpoint, pin!(self.fetch())).await {
@@ -90,7 +98,8 @@ impl Feed {
                         return Err(error);
                     }
                 }
-                Either::Right(batches) => {
+                Either::Right(mut batches) => {
+                    self.failure = self.remove_catalog(&mut batches).err();
                     let mark = batches.last().map(|batch| batch.version);
                     self.unconfirmed = mark.map(|mark| Update { batches: batches.into(), mark });
                 }
@@ -105,11 +114,14 @@ impl Feed {
         if self.checkpoint.is_none() {
             self.start_checkpoint();
         }
-        self.waiters.advance(self.follower.through);
+        if self.failure.is_none() {
+            self.waiters.advance(self.follower.through);
+        }
     }
 
     pub(super) fn new(
         follower: Follower,
+        tables: BTreeSet<StreamId>,
         cursors: Cursors,
         arrivals: mpsc::UnboundedReceiver<Waiter>,
     ) -> Self {
@@ -117,11 +129,30 @@ impl Feed {
         Self {
             mark: follower.through,
             follower,
+            tables,
+            failure: None,
             cursors,
             waiters,
             unconfirmed: None,
             checkpoint: None,
         }
+    }
+
+    /// At a salvage or a table's deletion, it fails and drops the rest: a later mark would say that the old
+    /// rows are discarded (I42).
+    fn remove_catalog(&self, batches: &mut Vec<Batch>) -> Result<()> {
+        for mut batch in core::mem::take(batches) {
+            for found in batch.records.extract_if(.., |found| found.stream == StreamId::CATALOG) {
+                salvage_error(&found.record).map_or(Ok(()), Err)?;
+                let entry = Entry::from_record(&found.record).map_err(client::Error::from)?;
+                if entry.is_deletion() && self.tables.contains(&entry.stream) {
+                    let detail = format!("table {} was deleted at {}", entry.stream, batch.version);
+                    return Err(Error::new(Code::UnknownStream, detail));
+                }
+            }
+            batches.extend((!batch.records.is_empty()).then_some(batch));
+        }
+        Ok(())
     }
 
     fn start_checkpoint(&mut self) {

@@ -84,6 +84,9 @@ impl Database {
         let mut annotations = None;
         if options.annotates {
             annotations = Some(Annotations::open(self, ids, after, latest).await?);
+        }
+        // The catalog shows a table's deletion or a salvage at its version.
+        if options.annotates || (options.follows && streams.iter().any(|of| of.is_table())) {
             positions.starts.insert(StreamId::CATALOG, latest);
         }
         let batches = Delivery::new(cursors, streams, positions, annotations, (after, end))

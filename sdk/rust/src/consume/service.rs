@@ -12,10 +12,12 @@ use futures_channel::{mpsc, oneshot};
 use super::Start;
 use super::cursors::Cursors;
 use super::feed::{Feed, Waiter};
-use super::follower::{Follower, resolve};
+use super::follower::{Follower, Resolved, resolve};
 use super::positions::Positions;
+use super::reset::Reset;
 use crate::{
-    Attempts, Code, Committed, Database, Error, Result, RunOptions, Stream, Transaction, Version,
+    Attempts, Code, Committed, Database, Error, Result, RunOptions, Stream, StreamId, Transaction,
+    Version,
 };
 
 /// Runs transactions that read the service's own database and declare what they depend on with locks.
@@ -60,17 +62,22 @@ impl Database {
         streams: &[&Stream],
         mark: Version,
     ) -> Result<(Service, Feed)> {
-        let starts = resolve(self, streams, Start::After(mark)).await?.positions.starts;
+        let start = Start::After(mark);
+        let Resolved { positions: Positions { mut starts, .. }, latest } =
+            resolve(self, streams, start).await?;
         self.warn_of_incomplete_topics(streams).await;
         let cursors = Cursors::new(self, name, starts.keys().copied())?.exclusive();
         cursors.check_not_replaced(mark, &BTreeSet::new()).await?;
+        // A service takes no resets, so one is an error.
+        if mark > Version::ZERO {
+            Reset::find(&cursors, streams, None, (start, None)).await?;
+        }
         cursors.open(mark).await?;
+        let tables = BTreeSet::from_iter(streams.iter().filter(|of| of.is_table()).map(|of| of.id));
+        starts.extend((!tables.is_empty()).then_some((StreamId::CATALOG, latest)));
+        let follower = Follower::new(self, streams, &Positions { starts, ..Positions::default() });
         let (waiters, arrivals) = mpsc::unbounded();
-        let feed = Feed::new(
-            Follower::new(self, streams, &Positions { starts, ..Positions::default() }),
-            cursors,
-            arrivals,
-        );
+        let feed = Feed::new(follower, tables, cursors, arrivals);
         Ok((Service { db: self.clone(), waiters }, feed))
     }
 }

@@ -187,6 +187,10 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
             }
         }
         let token = pull(&node, &json!(""))[1]["resume_token"].take();
+        let read_through = copies[1].1.through;
+        let after = PullOptions::new().start(Start::After(read_through));
+        let mut following = db.pull(&[&table], after.clone().follow()).await.unwrap();
+        let (_service, mut feed) = db.service("service", &[&table], read_through).await.unwrap();
         node.kill();
         fs::remove_file(segment_path(&directory, frames(&directory).last().unwrap().segment))
             .unwrap();
@@ -196,10 +200,13 @@ fn no_consumer_keeps_the_rows_that_a_salvage_has_lost() {
         assert_eq!(pull(&node, &token)[0]["error"]["code"], "abandoned_version");
         let token = pull(&node, &json!(""))[1]["resume_token"].take();
         assert_eq!(pull(&node, &token).last().unwrap()["done"], true);
-        let read_through = copies[1].1.through;
-        let after = api::pull(&node, json!({"streams": ["t"], "after": read_through.0}));
-        assert_eq!(after[0]["error"]["code"], "abandoned_version");
-        let after = PullOptions::new().start(Start::After(read_through));
+        let pulled = api::pull(&node, json!({"streams": ["t"], "after": read_through.0}));
+        assert_eq!(pulled[0]["error"]["code"], "abandoned_version");
+        assert_eq!(following.next_batch().await.unwrap_err().code(), Code::AbandonedVersion);
+        assert_eq!(feed.next_update().await.unwrap_err().code(), Code::AbandonedVersion);
+        let service = async |mark| db.service("service", &[&table], mark).await.map(drop);
+        assert_eq!(service(read_through).await.unwrap_err().code(), Code::AbandonedVersion);
+        service(Version::ZERO).await.unwrap();
         assert_eq!(db.pull(&[&table], after).await.unwrap_err().code(), Code::AbandonedVersion);
         let after = db.read_tables(&["t"], TableReaderOptions::new().after(read_through)).await;
         assert_eq!(after.unwrap_err().code(), Code::AbandonedVersion);

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::internal::Rollback;
 use common::LogBug;
-use common::catalog::Kind;
+use common::catalog::{Fork, Kind};
 use common::internal::Selector;
+use common::record::Record;
 
 pub(super) use self::resumer::{Resumer, is_reset_due};
 use super::cursors::{Cursors, Stored};
 use super::prefix::lowest_applied;
-use crate::{Database, Error, Result, Start, Stream, StreamId, Version};
+use crate::{Code, Database, Error, Result, Start, Stream, StreamId, Version};
 
 /// What a subscription does if its consumer may have rows that a table has lost without a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -215,6 +216,14 @@ impl Reset {
         }
         Ok(())
     }
+}
+
+/// For a running reader of tables, if this record of the catalog is that of a salvage.
+pub(super) fn salvage_error(record: &Record) -> Option<Error> {
+    let detail = "the cluster was salvaged, and may have lost rows that were read: discard the tables' \
+                  rows, and start over";
+    let salvage = Fork::from_record(record).filter(|fork| !fork.is_rollback());
+    salvage.map(|_| Error::new(Code::AbandonedVersion, detail))
 }
 
 /// A salvage abandons no version. So only a cursor that was written since shows that the consumer has started
