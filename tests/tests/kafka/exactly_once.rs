@@ -92,12 +92,7 @@ fn a_transaction_with_a_deleted_topic_can_only_abort() {
 fn a_transaction_whose_later_parts_are_for_an_earlier_key_can_only_abort() {
     let (_directory, node, mut wire) = start(TINY_FILES);
     node.cli(&["table", "create", "rows", "--columns", "a int primary key, b text"]);
-    let open = Open::begin(&mut wire, HOUR_MS);
-    for sequence in 0..5 {
-        open.produce(&mut wire, sequence, large(sequence)).unwrap();
-    }
-    assert_eq!(open.add_topic(&mut wire, "rows"), 0);
-    open.produce_to(&mut wire, "rows", 0, Record::put("[1]", r#"{"a":1,"b":"x"}"#)).unwrap();
+    let open = begin_with_late_row(&mut wire, 5);
     run(async {
         let db = Database::connect(Config::local(node.directory())).await.unwrap();
         let (old, schema) =
@@ -115,12 +110,7 @@ fn a_key_change_beside_a_large_commit_either_aborts_it_or_follows_all_its_rows()
         let (_directory, node, mut wire) = start(TINY_FILES);
         node.cli(&["table", "create", "rows", "--columns", "a int primary key, b text"]);
         node.cli(&["cursor", "create", "rows", "holder"]);
-        let open = Open::begin(&mut wire, HOUR_MS);
-        for sequence in 0..40 {
-            open.produce(&mut wire, sequence, large(sequence)).unwrap();
-        }
-        assert_eq!(open.add_topic(&mut wire, "rows"), 0);
-        open.produce_to(&mut wire, "rows", 0, Record::put("[1]", r#"{"a":1,"b":"x"}"#)).unwrap();
+        let open = begin_with_late_row(&mut wire, 40);
         run(async {
             let db = Database::connect(Config::local(node.directory())).await.unwrap();
             let (old, schema) =
@@ -307,6 +297,17 @@ fn the_commit_version_header_is_opt_in_and_not_stored() {
     assert_eq!(wire.produce("t", fetched), Ok(1));
     wire.set_config("t", "millrace.commit.version.header", "false");
     assert_eq!(headers(wire.fetch("t", 1).records.unwrap()), []);
+}
+
+/// A transaction whose row of the table `rows` follows that many large records.
+fn begin_with_late_row(wire: &mut Wire, count: i32) -> Open {
+    let open = Open::begin(wire, HOUR_MS);
+    for sequence in 0..count {
+        open.produce(wire, sequence, large(sequence)).unwrap();
+    }
+    assert_eq!(open.add_topic(wire, "rows"), 0);
+    open.produce_to(wire, "rows", 0, Record::put("[1]", r#"{"a":1,"b":"x"}"#)).unwrap();
+    open
 }
 
 fn large(number: i32) -> Record {
