@@ -21,7 +21,7 @@ pub(crate) struct Costs {
     pub(crate) range_ns: u64,
     /// For receiving a byte of any message.
     pub(crate) byte_ns: u64,
-    /// The [cost](common::table::write_cost) that the server of [`BULK_TABLE`] applies in a second, if it lags.
+    /// The [cost](common::table::write_cost) that a lagging server of [`BULK_TABLE`] applies in a second.
     pub(crate) table_rate: Option<u64>,
 }
 

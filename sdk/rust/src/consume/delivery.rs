@@ -53,8 +53,8 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// Delivers the versions after `after`. With a prefix, annotations or followed tables, `positions` includes
-    /// the catalog. It [holds](Hold) its tables through `end_of_scan`.
+    /// Delivers the versions after `after`. With a prefix, annotations or followed tables, `positions`
+    /// includes the catalog. It [holds](Hold) its tables through `end_of_scan`.
     pub(super) fn new(
         cursors: Cursors,
         streams: &[&crate::Stream],
