@@ -218,6 +218,10 @@ impl Database {
         if reset.is_restore {
             options.start = Start::Oldest;
         }
+        let is_plain = cursors.needs_admission() && !all.iter().any(|stream| stream.is_table());
+        if let Some(prefix) = prefix.as_ref().filter(|_| is_plain && warning.is_none()) {
+            warning = Box::pin(cursors.warning_of_lost_tables(prefix)).await?;
+        }
         let (start, given) = (options.start, options.start.given());
         let (mut progress, mut dropped) =
             options.check_losses(&mut cursors, (streams, &all), listed_at).await?;

@@ -221,8 +221,8 @@ impl Subscription {
         self.begins_unfinished
     }
 
-    /// Set if a subscription by prefix cannot retain new streams and dropped tables. It is also logged
-    /// through `tracing`.
+    /// Set if a subscription by prefix cannot retain new streams and dropped tables, or if a restore may have
+    /// lost all its tables. It is also logged through `tracing`.
     #[must_use]
     pub fn warning(&self) -> Option<&str> {
         self.warning.as_deref()

@@ -137,6 +137,7 @@ fn a_consumer_by_prefix_keeps_no_rows_of_a_table_that_was_created_after_the_back
         let empty = db.subscribe_with("failing", &[], options().prefix("none")).await;
         assert_eq!(empty.unwrap_err().code(), Code::AbandonedVersion);
         let mut running = db.subscribe_with("failing", &[], options().prefix("e")).await.unwrap();
+        assert!(running.warning().unwrap().contains("discard its rows"));
         db.table("e.late").await.unwrap();
         let followed = Replica::default().follow(&db, &mut running).await;
         assert_eq!(followed.unwrap_err().code(), Code::AbandonedVersion);

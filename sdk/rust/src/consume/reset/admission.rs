@@ -8,7 +8,7 @@ use common::internal::Selector;
 
 use super::OnReset;
 use crate::consume::cursors::{Cursors, Stored};
-use crate::{Result, StreamId};
+use crate::{Code, Result, StreamId};
 
 impl Cursors {
     pub(in crate::consume) fn needs_admission(&self) -> bool {
@@ -29,6 +29,26 @@ impl Cursors {
         let tables = Vec::from_iter(tables.filter_map(|id| Some((id, catalog.name(id)?))));
         self.check_admitted(rollback, &self.stored().await?, &tables).await?;
         Ok(!tables.is_empty())
+    }
+
+    /// For a consumer of only plain streams under `prefix`. It continues, although nothing shows that a
+    /// restore has lost no table there.
+    pub(in crate::consume) async fn warning_of_lost_tables(
+        &self,
+        prefix: &str,
+    ) -> Result<Option<String>> {
+        let db = &self.db;
+        let Some(rollback) = db.retrying(|| Rollback::find(&db.0.session)).await? else {
+            return Ok(None);
+        };
+        let source = (self.prefix_stream().unwrap_or(StreamId::ZERO), prefix);
+        match self.check_admitted(rollback, &self.stored().await?, &[source]).await {
+            Err(error) if error.code() == Code::AbandonedVersion => Ok(Some(format!(
+                "the cluster was restored, and has no table under the prefix {prefix:?}. If the consumer \
+                 has read one, the restore has lost it: discard its rows"
+            ))),
+            checked => checked.map(|()| None),
+        }
     }
 
     /// `sources` are its tables, or the stream (zero if it has none) of a prefix that matches nothing.
