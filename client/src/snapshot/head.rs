@@ -58,10 +58,9 @@ impl Head {
     ) -> Result<Self, Error> {
         let mut head = Self { last_version, manifest_version: last_version, snapshot: None };
         while head.manifest_version > Version::ZERO {
-            let end = catalog.end_at_fork(stream, head.manifest_version);
-            let earlier = match read_stored(handle, stream, store, head.manifest_version).await? {
-                // The stream has lost its last records, and others have taken their offsets.
-                Stored::Manifest(of) if end.is_some_and(|end| end < of.end_offset) => {
+            let version = head.manifest_version;
+            let earlier = match read_stored(handle, stream, store, version).await? {
+                Stored::Manifest(of) if catalog.has_lost_before(stream, of.end_offset, version) => {
                     of.chunks[0].0
                 }
                 Stored::Manifest(of) => {
@@ -69,7 +68,7 @@ impl Head {
                 }
                 Stored::Chunk { manifest, .. } => manifest,
             };
-            if earlier >= head.manifest_version {
+            if earlier >= version {
                 return Err(format::corrupt(stream));
             }
             head.manifest_version = earlier;

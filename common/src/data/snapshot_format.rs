@@ -1,13 +1,21 @@
-//! The part of the snapshot format that a salvage needs. `client::snapshot` has the layout and the codec.
+//! The part of the snapshot format that a salvage or restore needs. `client::snapshot` has the codec.
 
-use bytes::Buf;
+use core::ops::Range;
 
-use crate::{Offset, Version};
+use bytes::{Buf, Bytes};
+
+use crate::catalog::Catalog;
+use crate::record::decode_block;
+use crate::{Offset, StreamId, Version};
 
 /// The first byte of each value in a snapshot stream.
 pub const FORMAT: u8 = 1;
 /// The second byte of a manifest.
 pub const MANIFEST: u8 = b'm';
+
+/// The intact manifests of one snapshot stream, with their versions, ascending.
+#[derive(Debug, Default)]
+pub struct Manifests(Vec<(Version, Coverage)>);
 
 /// What a manifest replaces, and where its chunks begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +30,64 @@ pub struct Coverage {
     pub first_chunk: Version,
 }
 
+impl Manifests {
+    /// Takes the snapshot stream's next intact block.
+    pub fn note(&mut self, version: Version, body: &Bytes) {
+        let records = decode_block(body).unwrap_or_default();
+        let manifest = records.first().and_then(|record| Coverage::of(&record.value));
+        self.0.extend(manifest.map(|manifest| (version, manifest)));
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The one that readers will use if `stream` keeps these offsets, unless it leaves a gap before them.
+    #[must_use]
+    pub fn covering(
+        &self,
+        catalog: &Catalog,
+        stream: StreamId,
+        kept: &Range<Offset>,
+    ) -> Option<Coverage> {
+        let last = self.valid(catalog, stream).rfind(|of| of.end_offset <= kept.end);
+        last.filter(|of| kept.start <= of.end_offset)
+    }
+
+    /// The last one, if it includes records from `end` on and has no chunk through `trim`. A stream that
+    /// has lost those records must continue after it, because readers would ignore it otherwise.
+    #[must_use]
+    pub fn beyond(
+        &self,
+        catalog: &Catalog,
+        (stream, end): (StreamId, Offset),
+        trim: Version,
+    ) -> Option<Coverage> {
+        self.valid(catalog, stream)
+            .next_back()
+            .filter(|of| of.end_offset > end && of.first_chunk > trim)
+    }
+
+    fn valid(
+        &self,
+        catalog: &Catalog,
+        stream: StreamId,
+    ) -> impl DoubleEndedIterator<Item = Coverage> {
+        let all = self.0.iter();
+        all.filter(move |(at, of)| !catalog.has_lost_before(stream, of.end_offset, *at))
+            .map(|of| of.1)
+    }
+}
+
 impl Coverage {
+    /// Whether it has all keys of its stream, if the snapshot stream is trimmed through `trim`.
+    #[must_use]
+    pub fn is_whole(&self, trim: Version) -> bool {
+        self.start_offset == Offset::ZERO && self.first_chunk > trim
+    }
+
     /// `None` unless the value is a manifest.
     #[must_use]
     pub fn of(value: &[u8]) -> Option<Self> {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use common::catalog::{Catalog, Fork, Kind};
 use common::internal::snapshot_format::Coverage;
 use common::internal::{ConsumerHash, ConsumerMarks, LedgerRepair, Losses};
-use common::record::{Record, decode_block};
+use common::record::Record;
 use common::retention::{Change, Subject};
 use common::{Epoch, FENCE_JUMP_VERSIONS, NodeId, Offset, StreamId, Version, WallTime};
 
@@ -150,6 +150,7 @@ impl<'a> Salvage<'a> {
         for (_, id) in plan.catalog.iter() {
             plan.streams.entry(id).or_default();
         }
+        plan.find_tails_by_snapshots();
         plan.bound_holes_by_snapshots();
         plan.table_cursors = ledger.table_cursors(&plan.catalog);
         if plan.may_have_lost_policies() {
@@ -300,6 +301,20 @@ impl<'a> Salvage<'a> {
         records
     }
 
+    /// A snapshot shows that a stream had records after its last known one, and replaces them.
+    fn find_tails_by_snapshots(&mut self) {
+        for (_, id) in self.catalog.iter() {
+            let end = (id, self.streams[&id].kept.end);
+            let later = |of: &Stream| of.manifests.beyond(&self.catalog, end, of.through);
+            let manifest = self.snapshots(id).and_then(later);
+            // A trim would delete the evicted records.
+            let stream = self.streams.get_mut(&id).filter(|of| !of.has_evicted);
+            if let (Some(manifest), Some(stream)) = (manifest, stream) {
+                stream.lose(id, manifest.through, manifest.end_offset);
+            }
+        }
+    }
+
     /// A hole is known to end only before the next intact block. If a snapshot has its records, it ends
     /// within the snapshot, whose readers can then continue in the stream.
     fn bound_holes_by_snapshots(&mut self) {
@@ -316,23 +331,15 @@ impl<'a> Salvage<'a> {
             // The bucket may have a manifest.
             let may_be_evicted =
                 of.manifests.is_empty() && of.eviction.is_some() && of.lost.is_empty();
-            self.covering_manifest(id).map_or(may_be_evicted, |manifest| {
-                manifest.start_offset == Offset::ZERO && manifest.first_chunk > of.through
-            })
+            self.covering_manifest(id).map_or(may_be_evicted, |last| last.is_whole(of.through))
         });
         self.catalog.kind(id) == Some(Kind::Table)
             && table.kept.start > Offset::ZERO
             && !has_first_rows
     }
 
-    /// The manifest that readers will use, if it reaches the stream's start. They skip one of lost records.
     fn covering_manifest(&self, id: StreamId) -> Option<Coverage> {
-        let kept = &self.streams.get(&id)?.kept;
-        let (_, manifest) = self.snapshots(id)?.manifests.iter().rfind(|(version, manifest)| {
-            let end = self.catalog.end_at_fork(id, *version).unwrap_or(kept.end);
-            manifest.end_offset <= end.min(kept.end)
-        })?;
-        Some(*manifest).filter(|manifest| kept.start <= manifest.end_offset)
+        self.snapshots(id)?.manifests.covering(&self.catalog, id, &self.streams.get(&id)?.kept)
     }
 
     fn snapshots(&self, id: StreamId) -> Option<&Stream> {
@@ -378,9 +385,7 @@ impl<'a> Salvage<'a> {
         if let Some(body) =
             body.filter(|_| self.catalog.is_snapshot_stream(id) && stream.copies(version))
         {
-            let records = decode_block(&body).unwrap_or_default();
-            let manifest = records.first().and_then(|record| Coverage::of(&record.value));
-            stream.manifests.extend(manifest.map(|manifest| (version, manifest)));
+            stream.manifests.note(version, &body);
         }
     }
 

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use common::archive::Eviction;
-use common::internal::snapshot_format::Coverage;
+use common::internal::snapshot_format::Manifests;
 use common::{NodeId, Offset, StreamId, Version};
 
 use crate::format::contents::PageEntry;
@@ -31,8 +31,8 @@ pub(super) struct Stream {
     pub(super) kept: Range<Offset>,
     pub(super) lost: Vec<Range<Offset>>,
     pub(super) left_behind: Vec<Range<Offset>>,
-    /// Of a snapshot stream: the manifests that were intact, and not trimmed or evicted, by version.
-    pub(super) manifests: Vec<(Version, Coverage)>,
+    /// Of a snapshot stream: those that are not trimmed or evicted.
+    pub(super) manifests: Manifests,
 }
 
 impl Stream {

@@ -9,8 +9,8 @@ use super::reused_offsets::PREFIX;
 use super::{
     Catalog, EXPIRY_PREFIX, Entry, Fork, KAFKA_STATE, Kind, SNAPSHOT_PREFIX, consumer_marks,
 };
-use crate::StreamId;
 use crate::record::Record;
+use crate::{Offset, StreamId, Version};
 
 const ROWS_SUFFIX: &str = "/loss";
 const PAUSE_SUFFIX: &str = "/pause";
@@ -97,6 +97,13 @@ impl Catalog {
         self.internal_name(stream).is_some_and(|name| name.starts_with(SNAPSHOT_PREFIX))
     }
 
+    /// Whether a later fork has lost any record that the stream had before `end` at `version`. Others may
+    /// have taken their offsets.
+    #[must_use]
+    pub fn has_lost_before(&self, stream: StreamId, end: Offset, version: Version) -> bool {
+        self.end_at_fork(stream, version).is_some_and(|kept| kept < end)
+    }
+
     pub(super) fn has_lost_rows(&self, fork: &Fork) -> bool {
         self.find_internal(&mark_name(fork, ROWS_SUFFIX)).is_some()
     }
@@ -117,7 +124,6 @@ fn is_mark(name: &str, suffix: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Version;
     use crate::catalog::{expiry_name, snapshot_name};
 
     const FORK: Fork = Fork::new(Version(5), Version(10));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::archive::ArchivedBlock;
+use common::internal::snapshot_format::Manifests;
 use common::{Offset, StreamId, Version};
 
 use super::RestoredCatalog;
@@ -14,6 +15,8 @@ use crate::format::manifest::{Position, Trim};
 #[derive(Default)]
 pub struct Survey {
     streams: BTreeMap<StreamId, Intact>,
+    /// By snapshot stream.
+    manifests: BTreeMap<StreamId, Manifests>,
     catalog: RestoredCatalog,
 }
 
@@ -26,6 +29,14 @@ struct Intact {
     end: Position,
 }
 
+struct Compacted {
+    stream: StreamId,
+    /// Its snapshot stream.
+    store: StreamId,
+    /// Whether an intact snapshot reaches its first record.
+    is_covered: bool,
+}
+
 impl Survey {
     /// Takes the next intact block of its stream.
     pub fn note(&mut self, plan: &Plan, block: &ArchivedBlock) -> Result<(), String> {
@@ -36,22 +47,35 @@ impl Survey {
             return Ok(());
         };
         let intact = self.streams.entry(entry.stream).or_insert_with(|| Intact::empty(extent));
-        let first_offset = entry.base_offset;
-        if first_offset > intact.end.offset {
-            intact.lost_count += first_offset.since(intact.end.offset);
-            intact.trim =
-                Trim { through: version.minus_saturating(1), first_offset, noted_at: plan.version };
+        if entry.base_offset > intact.end.offset {
+            intact.lose(version.minus_saturating(1), entry.base_offset, plan.version);
         }
         intact.end = Position { version, offset: block.end_offset(), bytes: 0 };
+        if self.catalog.catalog.is_snapshot_stream(entry.stream) {
+            self.manifests.entry(entry.stream).or_default().note(version, &block.body);
+        }
         self.catalog.apply(block)
     }
 
     /// Changes the plan after the last block. No lost block is above `damaged_through`.
     pub fn narrow(mut self, plan: &mut Plan, damaged_through: Version) {
+        let compacted = self.fit_to_snapshots(plan);
         let mut losses = BTreeMap::new();
         for (stream, extent) in &mut plan.streams {
-            let intact = self.streams.get(stream).copied().unwrap_or_else(|| Intact::empty(extent));
+            let intact = self.intact(*stream, extent);
             losses.insert(*stream, intact.narrow(*stream, extent, damaged_through));
+        }
+        for Compacted { stream, store, is_covered } in compacted {
+            let first = plan.streams[&stream].trim.first_offset.0;
+            let loss = if is_covered {
+                let has_hole = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
+                has_hole.then(|| format!("its snapshot has the keys before offset {first}"))
+            } else {
+                let is_lost = first > 0 && !losses[&store].is_empty();
+                is_lost
+                    .then(|| format!("may lack keys before offset {first}: their snapshot is lost"))
+            };
+            losses.entry(stream).or_default().extend(loss);
         }
         let lacks_names = losses.get(&StreamId::CATALOG).is_some_and(|losses| !losses.is_empty());
         for (stream, losses) in &mut losses {
@@ -76,11 +100,51 @@ impl Survey {
                 .for_each(|what| plan.lose(stream, name, what));
         }
     }
+
+    /// Ends a hole or a lost tail where the snapshot that has its records ends, so that readers of that
+    /// snapshot can continue in the stream.
+    fn fit_to_snapshots(&mut self, plan: &Plan) -> Vec<Compacted> {
+        let mut compacted = Vec::new();
+        for (&stream, extent) in &plan.streams {
+            let catalog = &self.catalog.catalog;
+            let store = catalog.snapshot_stream(stream).filter(|_| catalog.contains(stream));
+            let Some((&store, stored)) = store.and_then(|id| plan.streams.get_key_value(&id))
+            else {
+                continue;
+            };
+            let manifests = self.manifests.remove(&store).unwrap_or_default();
+            let trim = self.intact(store, stored).trim.through;
+            let mut own = self.intact(stream, extent);
+            if let Some(last) = manifests.beyond(catalog, (stream, own.end.offset), trim) {
+                own.lose(last.through, last.end_offset, plan.version);
+            }
+            let covering =
+                manifests.covering(catalog, stream, &(own.trim.first_offset..own.end.offset));
+            if let Some(last) = covering.filter(|_| own.lost_count > 0) {
+                own.trim.through = own.trim.through.min(last.through);
+                self.streams.insert(stream, own);
+            }
+            let is_covered = covering.is_some_and(|last| last.first_chunk > trim);
+            compacted.push(Compacted { stream, store, is_covered });
+        }
+        compacted
+    }
+
+    fn intact(&self, stream: StreamId, extent: &Extent) -> Intact {
+        self.streams.get(&stream).copied().unwrap_or_else(|| Intact::empty(extent))
+    }
 }
 
 impl Intact {
     const fn empty(extent: &Extent) -> Self {
         Self { trim: extent.trim, lost_count: 0, end: extent.trim.position() }
+    }
+
+    /// The records from its end to `first_offset` are lost.
+    fn lose(&mut self, through: Version, first_offset: Offset, noted_at: Version) {
+        self.lost_count += first_offset.since(self.end.offset);
+        self.trim = Trim { through, first_offset, noted_at };
+        self.end = self.trim.position();
     }
 
     /// Returns what the stream lacks.

@@ -265,29 +265,46 @@ fn a_table_that_has_all_its_records_is_not_trimmed_to_a_partly_lost_snapshot() {
 }
 
 #[test]
-fn a_table_that_has_lost_only_compacted_records_is_served() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("node");
-    let mut node = Node::start(&directory, TINY_FILES);
-    node.cli(&["table", "create", "t"]);
-    node.cli(&["cursor", "create", "t", "holds"]);
-    node.cli(&["table", "put", "t", "a", "v"]);
-    node.kill();
-    node.start_again();
-    let lost = node.cli(&["table", "put", "t", "b", "v"]).one_json()["version"].clone();
-    node.kill();
-    node.start_again();
-    node.cli(&["stream", "compact", "t"]);
-    node.cli(&["table", "put", "t", "c", "v"]);
-    node.stop();
-    let frame = frames(&directory).into_iter().find(|of| lost == of.version).unwrap();
-    fs::remove_file(segment_path(&directory, frame.segment)).unwrap();
+fn a_table_keeps_the_lost_records_that_an_intact_snapshot_has() {
+    let cases: [(_, &[&str]); 3] = [
+        ("hole", &["a", "b", "c", "new"]),
+        ("tail", &["a", "b", "new"]),
+        ("tail and chunk", &["a", "new"]),
+    ];
+    for (loss, keys) in cases {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("node");
+        let mut node = Node::start(&directory, TINY_FILES);
+        node.cli(&["table", "create", "t"]);
+        node.cli(&["cursor", "create", "t", "holds"]);
+        node.cli(&["table", "put", "t", "a", "v"]);
+        node.kill();
+        node.start_again();
+        let lost = node.cli(&["table", "put", "t", "b", "v"]).one_json()["version"].clone();
+        node.kill();
+        node.start_again();
+        node.cli(&["stream", "compact", "t"]);
+        if loss == "hole" {
+            node.cli(&["table", "put", "t", "c", "v"]);
+        }
+        let chunk = node.cli(&["pull", "__snapshot/16"]).json()[0]["version"].clone();
+        node.stop();
+        let frame = |at: Value| frames(&directory).into_iter().find(|of| at == of.version).unwrap();
+        if loss == "tail and chunk" {
+            frame(chunk).flip_a_bit(&directory, Place::Body);
+        }
+        fs::remove_file(segment_path(&directory, frame(lost).segment)).unwrap();
 
-    let (report, node) = salvage(&directory);
-    assert_eq!(stream(&report, "t")["lost"], json!([{"start": 1, "end": 2}]));
-    assert_eq!(stream(&report, "t")["unreadable_table"], false);
-    let rows = node.cli(&["table", "scan", "t"]).json();
-    assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), ["a", "b", "c"]);
+        let (report, node) = salvage(&directory);
+        assert_eq!(stream(&report, "t")["unreadable_table"], false, "{loss}");
+        node.cli(&["table", "put", "t", "new", "v"]);
+        node.cli(&["cursor", "drop", "t", "holds"]);
+        for _ in 0..2 {
+            let rows = node.cli(&["table", "scan", "t"]).json();
+            assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys, "{loss}");
+            node.cli(&["stream", "compact", "t"]);
+        }
+    }
 }
 
 #[test]

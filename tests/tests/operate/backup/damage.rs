@@ -160,31 +160,57 @@ fn a_restore_with_loss_keeps_streams_without_a_policy_and_refuses_a_tables_old_p
 }
 
 #[test]
-fn a_snapshot_of_records_that_a_restore_has_lost_is_ignored() {
+fn a_table_keeps_the_lost_records_that_its_snapshot_has() {
+    // With a later row, the loss is a hole, and not the table's tail.
+    for later in [None, Some("later")] {
+        let scratch = Scratch::new();
+        let node = scratch.start("old", &[]);
+        node.cli(&["table", "create", "t"]);
+        node.cli(&["table", "put", "t", "a", "v"]);
+        node.cli(&["stream", "compact", "t"]);
+        node.cli(&["cursor", "create", "t", "holds", "--newest"]);
+        scratch.back_up(&node);
+        node.cli(&["table", "put", "t", "b", "v"]);
+        scratch.back_up(&node);
+        node.cli(&["stream", "compact", "t"]);
+        later.inspect(|key| drop(node.cli(&["table", "put", "t", key, "v"])));
+        scratch.back_up(&node);
+        fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[1]).unwrap();
+        let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
+        assert!(
+            report.stdout.contains("its snapshot has the keys before offset 2"),
+            "{}",
+            report.stdout
+        );
+
+        let node = scratch.start("new", &[]);
+        node.cli(&["table", "put", "t", "new", "v"]);
+        node.cli(&["cursor", "drop", "t", "holds"]);
+        let keys = Vec::from_iter(["a", "b"].into_iter().chain(later).chain(["new"]));
+        for _ in 0..2 {
+            let rows = node.cli(&["table", "scan", "t"]).json();
+            assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys);
+            node.cli(&["stream", "compact", "t"]);
+        }
+    }
+}
+
+#[test]
+fn a_restore_lists_the_table_whose_snapshot_is_lost() {
     let scratch = Scratch::new();
     let node = scratch.start("old", &[]);
     node.cli(&["table", "create", "t"]);
-    node.cli(&["table", "put", "t", "kept", "v"]);
+    node.cli(&["table", "put", "t", "a", "v"]);
     node.cli(&["stream", "compact", "t"]);
-    node.cli(&["cursor", "create", "t", "holds", "--newest"]);
     scratch.back_up(&node);
-    node.cli(&["table", "put", "t", "lost", "v"]);
-    scratch.back_up(&node);
+    node.cli(&["table", "put", "t", "b", "v"]);
     node.cli(&["stream", "compact", "t"]);
+    scratch.back_up(&node);
+    node.cli(&["table", "put", "t", "c", "v"]);
     scratch.back_up(&node);
     fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[1]).unwrap();
-    let _ = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
-
-    let node = scratch.start("new", &["--retention-seconds", "1"]);
-    tests::wait_until(|| node.cli(&["status"]).one_json()["retention"]["paused"] == true);
-    // It takes the lost row's offset.
-    node.cli(&["table", "put", "t", "new", "v"]);
-    node.cli(&["cursor", "drop", "t", "holds"]);
-    for _ in 0..2 {
-        let rows = node.cli(&["table", "scan", "t"]).json();
-        assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), ["kept", "new"]);
-        node.cli(&["stream", "compact", "t"]);
-    }
+    let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
+    assert!(report.stdout.contains("may lack keys before offset 2"), "{}", report.stdout);
 }
 
 #[test]
