@@ -10,16 +10,15 @@ use common::retention::{Cursor, Retention};
 use crate::Error;
 use crate::handle::SessionHandle;
 
-/// The cursors that can go on in a deleted table. One that was in its snapshot cannot, because that is gone.
+/// The cursors that can go on in a deleted table. One that is in its snapshot has its checkpoint there.
 pub fn cursors_in_deleted_tables<'a>(
     catalog: &Catalog,
     ledger: &'a [(StreamId, Retention)],
 ) -> Vec<(StreamId, &'a str, Cursor)> {
     let by_stream = BTreeMap::from_iter(ledger.iter().map(|(id, of)| (*id, &of.cursors)));
     let all = catalog.remaining_cursors(ledger).into_iter().filter_map(|(name, last)| {
-        let cursor = by_stream[&last.stream][name];
+        let cursor = Cursor { through: last.checkpoint, ..by_stream[&last.stream][name] };
         let can_go_on = catalog.deleted_kind(last.stream) == Some(Kind::Table)
-            && last.checkpoint == cursor.through
             && catalog.recorded_cursors(name).all(|of| of.stream != last.stream);
         can_go_on.then_some((last.stream, name, cursor))
     });

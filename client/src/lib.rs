@@ -85,6 +85,7 @@ pub mod internal {
     pub use crate::session::input::Input as SessionInput;
     pub use crate::session::request::is_not_served;
     pub use crate::session::results::Response;
+    pub use crate::snapshot::deleted::stores_of_deleted;
     pub use crate::snapshot::keys::KeyedAppends;
     pub use crate::snapshot::partitions::TemporaryDirectory;
     pub use crate::snapshot::space::LogSpace;

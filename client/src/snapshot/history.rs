@@ -49,7 +49,7 @@ impl Snapshot {
 
     /// Like [`Snapshot::at`], among this one and the earlier ones. Also returns the end of the next, or zero.
     /// It bisects, because a cursor may lag by thousands of snapshots.
-    async fn search(
+    pub(super) async fn search(
         self,
         handle: &SessionHandle,
         version: Version,

@@ -11,6 +11,7 @@
 
 mod chunks;
 mod compact;
+pub(crate) mod deleted;
 mod format;
 mod head;
 mod history;

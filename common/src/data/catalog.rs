@@ -307,6 +307,13 @@ pub fn owner_of(name: &str) -> Option<StreamId> {
     number.parse().ok().filter(|id: &u64| id.to_string() == number).map(StreamId)
 }
 
+/// The stream whose snapshots a stream of this name would hold.
+#[doc(hidden)]
+#[must_use]
+pub fn snapshot_owner(name: &str) -> Option<StreamId> {
+    owner_of(name).filter(|_| name.starts_with(SNAPSHOT_PREFIX))
+}
+
 pub(super) fn parse_name(bytes: &[u8]) -> Result<&str, Refusal> {
     let name = std::str::from_utf8(bytes)
         .map_err(|_| Refusal::new(Code::BadName, "the name is not valid UTF-8"))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use client::PullFrom;
-use common::catalog::Entry;
+use common::catalog::{Entry, snapshot_owner};
 use common::internal::{Selector, is_dropped};
 use common::{StreamId, Version};
 
@@ -34,8 +34,15 @@ pub(crate) struct Deletions {
 #[derive(Default)]
 pub(crate) struct Unpurged {
     pub(crate) streams: BTreeSet<StreamId>,
-    /// The [dropped](crate::dropped) tables among them, with the versions of their deletions.
-    pub(crate) dropped: BTreeMap<StreamId, Version>,
+    /// The [dropped](crate::dropped) tables among them.
+    pub(crate) dropped: BTreeMap<StreamId, Dropped>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Dropped {
+    pub(crate) deletion: Version,
+    /// Its snapshot stream, which the same transaction has deleted.
+    pub(crate) store: Option<StreamId>,
 }
 
 impl Unpurged {
@@ -92,7 +99,12 @@ async fn read(
                 let entry = Entry::from_record(&record)?;
                 deleted.streams.extend(entry.is_deletion().then_some(entry.stream));
                 if entry.is_deletion() && is_dropped(&record) {
-                    deleted.dropped.insert(entry.stream, run.position.version);
+                    let table = Dropped { deletion: run.position.version, store: None };
+                    deleted.dropped.insert(entry.stream, table);
+                }
+                let owner = snapshot_owner(&entry.key).filter(|_| entry.is_deletion());
+                if let Some(table) = owner.and_then(|id| deleted.dropped.get_mut(&id)) {
+                    table.store.get_or_insert(entry.stream);
                 }
                 reused.extend(
                     entry.reused_name().map(|name| (name.to_owned(), run.position.version)),

@@ -1,26 +1,27 @@
 //! Finds the dropped tables that a consumer has yet to read, so that the purge keeps them.
 //!
 //! A subscription by prefix is at its main cursor, because it may not have seen the table. Any other consumer
-//! keeps its cursor on the table.
+//! keeps its cursors. A table keeps its snapshots for both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use client::internal::{cursors_in_deleted_tables, last_cursors_catalog};
-use common::catalog::{Catalog, PREFIX_STREAMS, owner_of, snapshot_name};
+use common::catalog::{Catalog, PREFIX_STREAMS, snapshot_owner};
 use common::internal::{LedgerReplica, Selector};
 use common::message::StreamState;
 use common::retention::Cursor;
 use common::{LogBug, StreamId, Version};
 
 use crate::context::Context;
+use crate::deletions::Dropped;
 
 /// A consumer that needs a stream's records after a version.
 pub(crate) struct Waiting {
     pub(crate) stream: StreamId,
     pub(crate) consumer: String,
     pub(crate) after: Version,
-    /// The size of a dropped table; otherwise zero.
+    /// The size of a dropped table or its snapshots; otherwise zero.
     pub(crate) bytes: u64,
 }
 
@@ -33,6 +34,7 @@ pub(crate) struct Readers {
 
 struct Table {
     state: StreamState,
+    snapshots: Option<StreamState>,
     deletion: Version,
 }
 
@@ -44,19 +46,24 @@ struct Main {
     began: Version,
 }
 
-/// `dropped` has the versions at which the tables were dropped.
 pub(crate) async fn readers(
     cx: Context<'_>,
-    dropped: &BTreeMap<StreamId, Version>,
+    dropped: &BTreeMap<StreamId, Dropped>,
 ) -> Result<Readers> {
-    let mut tables = BTreeMap::new();
-    for some in Vec::from_iter(dropped.keys().copied()).chunks(cx.settings.described_max) {
-        let last = some.iter().map(|id| dropped[id]).max().unwrap_or_default();
-        let states = cx.session.describe_at(some.to_vec(), last).await?.into_iter();
-        for state in states.filter(|of| of.first_offset < of.next_offset) {
-            tables.insert(state.stream, Table { state, deletion: dropped[&state.stream] });
-        }
+    let ids = dropped.iter().flat_map(|(id, of)| of.store.into_iter().chain([*id]));
+    let last = dropped.values().map(|of| of.deletion).max().unwrap_or_default();
+    let mut states = BTreeMap::new();
+    for some in Vec::from_iter(ids).chunks(cx.settings.described_max) {
+        let described = cx.session.describe_at(some.to_vec(), last).await?;
+        states.extend(described.into_iter().map(|of| (of.stream, of)));
     }
+    let has_records = |of: &StreamState| of.first_offset < of.next_offset;
+    let tables = dropped.iter().filter_map(|(id, &Dropped { deletion, store })| {
+        let (state, snapshots) = (states[id], store.map(|id| states[&id]).filter(has_records));
+        (has_records(&state) || snapshots.is_some())
+            .then_some((*id, Table { state, snapshots, deletion }))
+    });
+    let tables = BTreeMap::from_iter(tables);
     if tables.is_empty() || cx.has_bug(LogBug::DroppedTablePurged) {
         return Ok(Readers::default());
     }
@@ -84,7 +91,7 @@ async fn by_prefix(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
                 && position < table.state.last_version
                 && began < table.deletion
         });
-        waiting.extend(unread.map(|table| table.waits_for(&consumer, position)));
+        waiting.extend(unread.flat_map(|table| table.waits_for(&consumer, position)));
     }
     Ok(waiting)
 }
@@ -108,7 +115,7 @@ async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
             .is_held_by((name_of(stream), &cursor), all)
             .then(|| table.waits_for(name, cursor.through))
     });
-    Ok(waiting.collect())
+    Ok(waiting.flatten().collect())
 }
 
 impl Table {
@@ -126,16 +133,20 @@ impl Table {
                 && other.through >= self.deletion
                 && other.renewed > own.renewed
         });
-        let is_snapshot = |name| owner_of(name).is_some_and(|id| snapshot_name(id) == name);
         // None could read a record in the deletion's version.
         own.through < last_version
             && last_version < self.deletion
-            && (!has_left || all.any(|(_, name, _)| is_snapshot(name)))
+            && (!has_left || all.any(|(_, name, _)| snapshot_owner(name).is_some()))
     }
 
-    fn waits_for(&self, consumer: &str, after: Version) -> Waiting {
-        let StreamState { stream, bytes, .. } = self.state;
-        Waiting { stream, consumer: consumer.to_owned(), after, bytes }
+    fn waits_for(&self, consumer: &str, after: Version) -> impl Iterator<Item = Waiting> {
+        let streams = [self.state].into_iter().chain(self.snapshots);
+        streams.map(move |StreamState { stream, bytes, .. }| Waiting {
+            stream,
+            consumer: consumer.to_owned(),
+            after,
+            bytes,
+        })
     }
 }
 

@@ -42,9 +42,11 @@ impl Purge {
         }
         let mut due = Vec::from_iter(self.due.streams.iter().copied());
         let readers = dropped::readers(cx, &self.due.dropped).await;
-        let knows_readers = readers.is_ok();
         let Readers { by_prefix, by_cursor } = readers.unwrap_or_else(|error| {
-            due.retain(|stream| !self.due.dropped.contains_key(stream));
+            let unknown =
+                self.due.dropped.iter().flat_map(|(id, of)| of.store.into_iter().chain([*id]));
+            let unknown = BTreeSet::from_iter(unknown);
+            due.retain(|stream| !unknown.contains(stream));
             result = Err(error);
             Readers::default()
         });
@@ -68,10 +70,6 @@ impl Purge {
         let has_entries = |stream: &StreamId| {
             has_cursors(stream) || ledger.get(stream).is_some_and(|of| !of.policy.is_none())
         };
-        if !knows_readers {
-            // Without its cursor in a dropped table's snapshot, a consumer would seem to have finished that.
-            due.retain(|stream| !has_cursors(stream));
-        }
         if due.iter().any(has_cursors)
             && !cx.has_bug(LogBug::LossUnrecorded)
             && let Err(error) = last_cursors::record(cx, &ledger).await

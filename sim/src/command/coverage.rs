@@ -95,11 +95,12 @@ const OPERATIONS_COUNTS: [&str; 10] = [
     "operations.joined_leader_lost",
     "operations.lost_while_impaired",
 ];
-const RETENTION_COUNTS: [&str; 12] = [
+const RETENTION_COUNTS: [&str; 13] = [
     "retention.abandoned",
     "retention.age",
     "retention.audit",
     "retention.cursor",
+    "retention.dropped_snapshot_read",
     "retention.dropped_table_listed",
     "retention.dropped_table_read",
     "retention.group",

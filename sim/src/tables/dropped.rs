@@ -23,21 +23,24 @@ impl Application {
         let prefix = self.prefix_of_dropped();
         let main = self.session.find_stream(format!("{PREFIX_STREAMS}{prefix}")).await?;
         let Some(main) = main else { return Ok(()) };
-        if self.session.retention(main).await?.cursors.is_empty()
-            || db.deleted_with_prefix(&prefix).await?.len() >= DROPS_MAX
-        {
+        let drop_count = db.deleted_with_prefix(&prefix).await?.len();
+        if self.session.retention(main).await?.cursors.is_empty() || drop_count >= DROPS_MAX {
             return Ok(());
         }
         let log = self.log_of_dropped(db).await?;
         let table = db.table(&format!("{prefix}table")).await?;
         let change = async {
-            let options = SubscribeOptions::new().lease_of_new_cursors(LEASE_MS, Expiry::Hold);
-            if db.offsets(table.stream()).await?.end == Offset::ZERO {
-                db.subscribe_with(&lister_of(table.stream().id()), &[table.stream()], options)
-                    .await?;
+            let list = async || {
+                let options = SubscribeOptions::new().lease_of_new_cursors(LEASE_MS, Expiry::Hold);
+                db.subscribe_with(&lister_of(table.stream().id()), &[table.stream()], options).await
+            };
+            // Every other table can be compacted first, so that its consumer starts in the snapshot.
+            if drop_count % 2 == 1 && db.offsets(table.stream()).await?.end == Offset::ZERO {
+                list().await?;
             }
             db.run(async |tx| tx.put(&table, "key", "row").and(tx.append(&log, "event"))).await?;
             if self.below(3) == 0 {
+                list().await?;
                 db.run(async |tx| tx.delete_table(&table).await).await?;
             }
             Result::<()>::Ok(())
@@ -117,6 +120,11 @@ impl Application {
             let mut subscription = db.subscribe(&consumer, &[&table], Start::Oldest).await?;
             while subscription.position() < end.last_version {
                 let batch = subscription.next_batch().await.inspect_err(assert_no_loss)?;
+                // Without watermarks, each has a row.
+                assert!(!batch.records.is_empty(), "I38: {id} lacks a row at {}", batch.version);
+                if batch.may_be_partial {
+                    self.count("retention.dropped_snapshot_read");
+                }
                 subscription.checkpoint(batch.version).await?;
                 self.count("retention.dropped_table_listed");
             }

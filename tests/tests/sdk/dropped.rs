@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_client::{Batch, Start, StreamId, SubscribeOptions, Subscription, Version};
+use millrace_client::{Batch, Start, Stream, StreamId, SubscribeOptions, Subscription, Version};
 use serde_json::json;
 use tests::eventually;
 
@@ -263,20 +263,94 @@ fn a_consumer_leaves_a_dropped_table_by_a_reset_but_not_by_reading_another_table
 }
 
 #[test]
-fn a_cursor_in_the_snapshot_of_a_dropped_table_cannot_skip_its_rows() {
+fn consumers_finish_the_snapshot_of_a_dropped_table() {
+    // Without a later row, the table itself has no records.
+    for row_count in [3, 4] {
+        with_node(async |node, db| {
+            let table = typed(&db, "order-a").await;
+            let (id, store) = (table.stream().id(), table.stream().id().plus(1));
+            let mut versions = Vec::new();
+            for key in 1..=3 {
+                versions.push(insert(&db, &[&table], key).await);
+            }
+            node.cli(&["stream", "compact", "order-a"]);
+            eventually("the trim", async || is_empty(node, id).await).await;
+            let open = async |name: &str, table: Option<&Stream>| {
+                let options =
+                    if name.ends_with("prefix") { options() } else { SubscribeOptions::new() };
+                let listed = Vec::from_iter(table.filter(|_| !name.ends_with("prefix")));
+                db.subscribe_with(name, &listed, options).await.unwrap()
+            };
+            let mut running = Vec::new();
+            for name in ["running", "running-prefix", "stopped", "stopped-prefix"] {
+                let mut audit = open(name, Some(table.stream())).await;
+                let first = next_with_records(&mut audit).await.version;
+                audit.checkpoint(first).await.unwrap();
+                running.extend(name.starts_with("running").then_some(audit));
+            }
+            node.cli(&["cursor", "create", "order-a", "cli"]);
+            if row_count == 4 {
+                versions.push(insert(&db, &[&table], 4).await);
+            }
+            db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+
+            for key in 2..=row_count {
+                wait_for_purge(node, &db).await;
+                let mut stopped = Vec::new();
+                for name in ["stopped", "stopped-prefix"] {
+                    stopped.push(open(name, db.dropped_tables(name).await.unwrap().first()).await);
+                }
+                for audit in running.iter_mut().chain(&mut stopped) {
+                    let batch = next_with_records(audit).await;
+                    assert_eq!(keys(&batch), [(id, format!("[{key}]").into())]);
+                    assert_eq!(batch.version, versions[key - 1]);
+                    audit.checkpoint(batch.version).await.unwrap();
+                }
+            }
+            assert!(!is_empty(node, store).await);
+            assert_eq!(node.cli(&["pull", "order-a", "--cursor", "cli"]).json().len(), row_count);
+            let is_freed = async || is_empty(node, id).await && is_empty(node, store).await;
+            eventually("the purge", is_freed).await;
+            assert!(db.dropped_tables("stopped").await.unwrap().is_empty());
+            let mut finished = open("stopped-prefix", None).await;
+            assert_eq!(finished.next_batch().await.unwrap().records, []);
+        });
+    }
+}
+
+#[test]
+fn a_consumer_gets_the_rows_of_a_dropped_table_at_its_cursor() {
     with_node(async |node, db| {
         let table = typed(&db, "order-a").await;
         insert(&db, &[&table], 1).await;
         node.cli(&["stream", "compact", "order-a"]);
         eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
-        node.cli(&["cursor", "create", "order-a", "c"]);
+        drop(db.subscribe("c", &[table.stream()], Start::Newest).await.unwrap());
         insert(&db, &[&table], 2).await;
         db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
-        eventually("the purge", async || {
-            assert!(db.dropped_tables("c").await.unwrap().is_empty());
-            is_empty(node, table.stream().id()).await
-        })
-        .await;
+        wait_for_purge(node, &db).await;
+        let (dropped, options) = (db.dropped_tables("c").await.unwrap(), SubscribeOptions::new());
+        let mut audit = db.subscribe_with("c", &[&dropped[0]], options.with_rows()).await.unwrap();
+        for key in ["[1]", "[2]"] {
+            assert_eq!(keys(&next_with_records(&mut audit).await), [(dropped[0].id(), key.into())]);
+        }
+    });
+}
+
+#[test]
+fn a_forced_deletion_fails_a_consumer_in_the_snapshot() {
+    with_node(async |node, db| {
+        let table = typed(&db, "order-a").await;
+        insert(&db, &[&table], 1).await;
+        node.cli(&["stream", "compact", "order-a"]);
+        eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+        drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+        db.delete(table.stream()).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(code(db.subscribe_with("audit", &[], options()).await), Code::UnknownStream);
+            wait_for_purge(node, &db).await;
+        }
+        assert!(is_empty(node, table.stream().id().plus(1)).await);
     });
 }
 

@@ -64,7 +64,10 @@ pub(super) async fn of_rows(
 ) -> Result<(Version, Option<SnapshotCursor>)> {
     let session = &db.0.session;
     let floor = db.retrying(|| session.retention(table.id)).await?.floor;
-    let found = db.retrying(|| Snapshot::at(session, table.id, version)).await?;
+    let found = match table.dropped_at {
+        Some(_) => db.retrying(|| Snapshot::of_deleted_at(session, table.id, version)).await?,
+        None => db.retrying(|| Snapshot::at(session, table.id, version)).await?,
+    };
     if found.is_none() && floor == Version::ZERO {
         return Ok((Version::ZERO, None));
     }

@@ -245,7 +245,7 @@ impl Database {
         }
         all.retain(|stream| !dropped.contains(stream.id));
         all.extend(dropped.streams());
-        positions.starts.extend(dropped.starts());
+        dropped.add_to(&mut positions);
         let past_changes = dropped.changes(&all, listed_at.unwrap_or(latest));
         positions.skip_through(given);
         if options.with_rows && opener != Opener::Itself {
@@ -485,7 +485,7 @@ impl SubscribeOptions {
         prefix: &str,
         progress: &Progress,
     ) -> Result<Dropped> {
-        // A dropped table has lost its snapshot, and so its rows at the start.
+        // Without unread records, a dropped table is purged with its rows at the start.
         let reads_dropped = self.on_deletion == OnDeletion::Continue
             && cursors.prefix_stream().is_some()
             && !self.with_rows

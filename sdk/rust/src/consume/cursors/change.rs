@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use client::internal::Rollback;
+use client::internal::{Rollback, stores_of_deleted};
 use client::{Error, Transaction};
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
@@ -120,19 +120,29 @@ impl Cursors {
                 if candidates.iter().all(|id| stores.contains_key(id)) {
                     return Ok(found);
                 }
-                let selectors = candidates.iter().copied().map(Selector::snapshot_of).collect();
-                let catalog = self.db.0.session.look_up(selectors).await?;
                 let known_count = stores.len();
-                stores.extend(
-                    candidates
-                        .into_iter()
-                        .filter_map(|id| Some((id, catalog.snapshot_stream(id)?))),
-                );
+                stores.extend(self.stores_of(candidates).await?);
                 if stores.len() == known_count {
                     return Ok(found);
                 }
             }
         })
+    }
+
+    /// The snapshot streams of those that have one. A deleted stream has the one that was deleted with it.
+    async fn stores_of(
+        &self,
+        streams: Vec<StreamId>,
+    ) -> Result<BTreeMap<StreamId, StreamId>, Error> {
+        let session = &self.db.0.session;
+        let selectors =
+            streams.iter().flat_map(|id| [Selector::snapshot_of(*id), Selector::Deleted(*id)]);
+        let catalog = session.look_up(selectors.collect()).await?;
+        let (deleted, live): (Vec<_>, Vec<_>) =
+            streams.into_iter().partition(|id| catalog.is_deleted(*id));
+        let mut stores = stores_of_deleted(session, deleted).await?;
+        stores.extend(live.into_iter().filter_map(|id| Some((id, catalog.snapshot_stream(id)?))));
+        Ok(stores)
     }
 
     /// `stores` has the known snapshot streams. Also returns whether the consumer has a cursor that may be on
