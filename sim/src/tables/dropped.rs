@@ -3,6 +3,8 @@
 //!
 //! Each transaction writes the table and a stream, so a version has as many records of one as of the other.
 
+use client::internal::stores_of_deleted;
+use client::snapshot::{Compaction, compact};
 use common::catalog::PREFIX_STREAMS;
 use common::internal::Selector;
 use common::retention::Expiry;
@@ -24,9 +26,8 @@ impl Application {
         let main = self.session.find_stream(format!("{PREFIX_STREAMS}{prefix}")).await?;
         let Some(main) = main else { return Ok(()) };
         let drop_count = db.deleted_with_prefix(&prefix).await?.len();
-        if self.session.retention(main).await?.cursors.is_empty() || drop_count >= DROPS_MAX {
-            return Ok(());
-        }
+        let audited = self.session.retention(main).await?.cursors.remove(CONSUMER);
+        let Some(audited) = audited.filter(|_| drop_count < DROPS_MAX) else { return Ok(()) };
         let log = self.log_of_dropped(db).await?;
         let table = db.table(&format!("{prefix}table")).await?;
         let change = async {
@@ -34,12 +35,15 @@ impl Application {
                 let options = SubscribeOptions::new().lease_of_new_cursors(LEASE_MS, Expiry::Hold);
                 db.subscribe_with(&lister_of(table.stream().id()), &[table.stream()], options).await
             };
-            // Every other table can be compacted first, so that its consumer starts in the snapshot.
+            // Every other table is compacted first, so that its consumer starts in the snapshot.
             if drop_count % 2 == 1 && db.offsets(table.stream()).await?.end == Offset::ZERO {
                 list().await?;
             }
             db.run(async |tx| tx.put(&table, "key", "row").and(tx.append(&log, "event"))).await?;
             if self.below(3) == 0 {
+                let mut settings = Compaction::within(db.knobs());
+                settings.through = audited.through;
+                compact(&self.session, table.stream().id(), &settings).await?;
                 list().await?;
                 db.run(async |tx| tx.delete_table(&table).await).await?;
             }
@@ -69,7 +73,8 @@ impl Application {
         let dropped = db.deleted_with_prefix(&self.prefix_of_dropped()).await?;
         self.audit_through(db, version).await?;
         self.finish_dropped_tables(db).await?;
-        let ids = Vec::from_iter(dropped.into_iter().map(|(_, id)| id));
+        let mut ids = Vec::from_iter(dropped.into_iter().map(|(_, id)| id));
+        ids.extend(stores_of_deleted(&self.session, ids.clone()).await?.into_values());
         let states = self.session.describe_at(ids, version).await?;
         match states.iter().find(|of| of.first_offset < of.next_offset) {
             Some(kept) => {
