@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use bytes::{Buf, Bytes};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Kind};
 use crate::record::decode_block;
 use crate::{Offset, StreamId, Version};
 
@@ -56,8 +56,8 @@ impl Manifests {
         last.filter(|of| kept.start <= of.end_offset)
     }
 
-    /// The last one, if it includes records from `end` on and has no chunk through `trim`. A stream that
-    /// has lost those records must continue after it, because readers would ignore it otherwise.
+    /// The last one, if it includes records from `end` on and is [intact](Coverage::is_intact). A
+    /// stream that has lost those records must continue after it, because readers would ignore it otherwise.
     #[must_use]
     pub fn beyond(
         &self,
@@ -67,7 +67,7 @@ impl Manifests {
     ) -> Option<Coverage> {
         self.valid(catalog, stream)
             .next_back()
-            .filter(|of| of.end_offset > end && of.first_chunk > trim)
+            .filter(|of| of.end_offset > end && of.is_intact(catalog.kind(stream), trim))
     }
 
     fn valid(
@@ -82,10 +82,11 @@ impl Manifests {
 }
 
 impl Coverage {
-    /// Whether it has all keys of its stream, if the snapshot stream is trimmed through `trim`.
+    /// Whether it has lost no record, if its own stream is trimmed through `trim`. A later start offset is
+    /// a loss only in a table, because retention sets that of a topic.
     #[must_use]
-    pub fn is_whole(&self, trim: Version) -> bool {
-        self.start_offset == Offset::ZERO && self.first_chunk > trim
+    pub fn is_intact(&self, kind: Option<Kind>, trim: Version) -> bool {
+        self.first_chunk > trim && (self.start_offset == Offset::ZERO || kind != Some(Kind::Table))
     }
 
     /// `None` unless the value is a manifest.

@@ -77,6 +77,8 @@ pub struct StreamLoss {
     pub is_retained_forever: bool,
     /// Whether it is a table that has lost its first records or their snapshot, and so cannot be read.
     pub is_unreadable_table: bool,
+    /// Whether it is a plain stream that lacks the keys before `kept`, if it was compacted.
+    pub may_lack_keys: bool,
 }
 
 /// A log to write.
@@ -151,7 +153,7 @@ impl<'a> Salvage<'a> {
             plan.streams.entry(id).or_default();
         }
         plan.find_tails_by_snapshots();
-        plan.bound_holes_by_snapshots();
+        let floors = plan.bound_holes_by_snapshots();
         plan.table_cursors = ledger.table_cursors(&plan.catalog);
         if plan.may_have_lost_policies() {
             let live = plan
@@ -161,6 +163,7 @@ impl<'a> Salvage<'a> {
             plan.ledger_repairs =
                 ledger.repair(plan.streams.entry(StreamId::RETENTION).or_default(), live);
         }
+        plan.ledger_repairs.extend(floors);
         Ok(plan)
     }
 
@@ -192,7 +195,9 @@ impl<'a> Salvage<'a> {
             trimmed_through: stream.through,
             last_version: stream.last_version,
             is_retained_forever: retained.contains(id),
-            is_unreadable_table: self.is_unreadable_table(*id, stream),
+            is_unreadable_table: self.catalog.kind(*id) == Some(Kind::Table)
+                && self.lacks_start(*id, stream),
+            may_lack_keys: self.may_lack_keys(*id, stream),
         })
     }
 
@@ -316,26 +321,44 @@ impl<'a> Salvage<'a> {
     }
 
     /// A hole is known to end only before the next intact block. If a snapshot has its records, it ends
-    /// within the snapshot, whose readers can then continue in the stream.
-    fn bound_holes_by_snapshots(&mut self) {
+    /// within the snapshot, whose readers can then continue in the stream. Returns the floors by which they
+    /// know to look for it.
+    fn bound_holes_by_snapshots(&mut self) -> Vec<Change> {
+        let mut floors = Vec::new();
         for (_, id) in self.catalog.iter() {
             let manifest = self.covering_manifest(id);
+            let is_intact =
+                self.has_intact_snapshot(id) && self.streams.contains_key(&StreamId::RETENTION);
             if let (Some(manifest), Some(stream)) = (manifest, self.streams.get_mut(&id)) {
                 stream.last_gone = stream.last_gone.min(manifest.through);
+                let is_due =
+                    is_intact && !stream.lost.is_empty() && stream.last_gone > Version::ZERO;
+                floors.extend(is_due.then(|| Change::floor(id, stream.last_gone)));
             }
         }
+        floors
     }
 
-    fn is_unreadable_table(&self, id: StreamId, table: &Stream) -> bool {
-        let has_first_rows = self.snapshots(id).is_some_and(|of| {
+    /// Whether it may lack keys whose records compaction has trimmed.
+    fn may_lack_keys(&self, id: StreamId, stream: &Stream) -> bool {
+        // A stream that has lost its name may be this one's snapshot.
+        let is_damaged =
+            self.snapshots(id).map_or(!self.renamed.is_empty(), |of| !of.lost.is_empty());
+        self.catalog.kind(id) == Some(Kind::Plain) && is_damaged && self.lacks_start(id, stream)
+    }
+
+    fn lacks_start(&self, id: StreamId, stream: &Stream) -> bool {
+        stream.kept.start > Offset::ZERO && !self.has_intact_snapshot(id)
+    }
+
+    fn has_intact_snapshot(&self, id: StreamId) -> bool {
+        self.snapshots(id).is_some_and(|of| {
             // The bucket may have a manifest.
             let may_be_evicted =
                 of.manifests.is_empty() && of.eviction.is_some() && of.lost.is_empty();
-            self.covering_manifest(id).map_or(may_be_evicted, |last| last.is_whole(of.through))
-        });
-        self.catalog.kind(id) == Some(Kind::Table)
-            && table.kept.start > Offset::ZERO
-            && !has_first_rows
+            let is_intact = |last: Coverage| last.is_intact(self.catalog.kind(id), of.through);
+            self.covering_manifest(id).map_or(may_be_evicted, is_intact)
+        })
     }
 
     fn covering_manifest(&self, id: StreamId) -> Option<Coverage> {

@@ -56,6 +56,7 @@ struct Stream {
     last_version: u64,
     retained_forever: bool,
     unreadable_table: bool,
+    may_lack_keys: bool,
 }
 
 #[derive(Serialize)]
@@ -154,6 +155,7 @@ impl Stream {
             last_version: loss.last_version.0,
             retained_forever: loss.is_retained_forever,
             unreadable_table: loss.is_unreadable_table,
+            may_lack_keys: loss.may_lack_keys,
         }
     }
 
@@ -169,6 +171,7 @@ impl Stream {
             self.retained_forever.then(|| "no known policy: now retained forever".to_owned()),
             self.unreadable_table
                 .then(|| "lacks rows: drop the table, and create it again".to_owned()),
+            self.may_lack_keys.then(|| "lacks earlier keys, if it was compacted".to_owned()),
         ];
         format!(
             "{name} (s{stream}): {}",

@@ -82,14 +82,8 @@ pub(super) async fn check_deleted(
         // It has never listed a table that was deleted before it began.
         let began = began.filter(|_| own.iter().all(|cursor| cursor.stream != *id));
         let is_table = deleted[id].kind == Kind::Table;
-        let in_snapshot_of = Some(of.trimmed_through).filter(|trim| start < *trim);
-        // A cursor holds its table's trim, so only one in the snapshot is before that.
-        let is_in_snapshot =
-            |own: &LastCursor| own.stream == *id && own.checkpoint < of.trimmed_through;
-        let is_whole = in_snapshot_of.is_none() || progress.last_cursors.iter().any(is_in_snapshot);
-        let candidate =
-            Candidate { start, in_snapshot_of, deleted_after: began.unwrap_or_default() };
-        (reads_dropped && is_table && is_whole).then_some((*id, candidate))
+        let candidate = Candidate { start, deleted_after: began.unwrap_or_default() };
+        (reads_dropped && is_table && of.trimmed_through <= start).then_some((*id, candidate))
     });
     let dropped = Box::pin(Dropped::find(db, readable.collect(), &deleted)).await?;
     found.retain(|id, _| !dropped.contains(*id));

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::internal::{cursors_in_deleted_tables, last_cursors_catalog};
-use client::snapshot::Snapshot;
 use common::catalog::{Entry, Kind};
 use common::internal::{LedgerReplica, LedgerScope, is_dropped};
 use common::retention::Retention;
@@ -15,7 +14,6 @@ use common::retention::Retention;
 use super::annotations::Annotations;
 use super::cursors::Cursors;
 use super::follower::Starts;
-use super::positions::{Positions, SnapshotCursor};
 use crate::stream::Deleted;
 use crate::{Code, Database, Result, Stream, StreamId, Version};
 
@@ -28,11 +26,9 @@ pub(super) struct Dropped {
     creations: BTreeMap<StreamId, Version>,
 }
 
-/// A deleted table that still has its records after `start`, or a snapshot of them.
+/// A deleted table that still has its records after `start`.
 pub(super) struct Candidate {
     pub(super) start: Version,
-    /// Its trim, if the consumer is in the snapshot that replaces the records before that.
-    pub(super) in_snapshot_of: Option<Version>,
     /// An earlier deletion does not concern the subscription.
     pub(super) deleted_after: Version,
 }
@@ -41,8 +37,6 @@ struct DroppedTable {
     /// With its last schema.
     stream: Stream,
     start: Version,
-    /// What remains to be read before `start`.
-    snapshot: Option<SnapshotCursor>,
     deletion: Version,
 }
 
@@ -117,11 +111,7 @@ impl Database {
         let ids = Vec::from_iter(starts.keys().copied());
         let states = self.describe_all(&ids, self.latest_version().await?).await?;
         let unread = states.iter().filter(|of| of.last_version > starts[&of.stream]);
-        let candidate = |id| Candidate {
-            start: starts[&id],
-            in_snapshot_of: None,
-            deleted_after: Version::ZERO,
-        };
+        let candidate = |id| Candidate { start: starts[&id], deleted_after: Version::ZERO };
         let candidates = unread.map(|of| (of.stream, candidate(of.stream))).collect();
         let deleted = ids.iter().filter_map(|id| Some((*id, Deleted::find(&catalog, *id)?)));
         let dropped = Box::pin(Dropped::find(self, candidates, &deleted.collect())).await?;
@@ -164,17 +154,12 @@ impl Dropped {
         };
         let ids = starts.keys().copied().collect();
         let mut schemas = Annotations::open(db, ids, last, last).await?.schemas();
-        let mut tables = BTreeMap::new();
-        for id in starts.into_keys() {
-            let Some((start, snapshot)) = candidates[&id].position(db, id).await? else {
-                marked.remove(&id);
-                continue;
-            };
+        let tables = starts.into_iter().map(|(id, start)| {
             let mut stream = Stream::new(db, id, &deleted[&id].name, Kind::Table);
             stream.schema = schemas.remove(&id);
-            tables.insert(id, DroppedTable { stream, start, snapshot, deletion: deletions[&id] });
-        }
-        Ok(Self { tables, marked, creations })
+            (id, DroppedTable { stream, start, deletion: deletions[&id] })
+        });
+        Ok(Self { tables: tables.collect(), marked, creations })
     }
 
     /// Whether the consumer has got all of the table's records, or will.
@@ -186,11 +171,8 @@ impl Dropped {
         self.tables.values().map(|table| &table.stream)
     }
 
-    pub(super) fn add_to(&self, positions: &mut Positions) {
-        for (id, table) in &self.tables {
-            positions.starts.insert(*id, table.start);
-            positions.snapshots.extend(table.snapshot.map(|snapshot| (*id, snapshot)));
-        }
+    pub(super) fn starts(&self) -> impl Iterator<Item = (StreamId, Version)> {
+        self.tables.iter().map(|(id, table)| (*id, table.start))
     }
 
     /// The changes through the version of the listing. `all` has the subscription's streams.
@@ -215,22 +197,6 @@ impl Dropped {
             }
         }
         changes
-    }
-}
-
-impl Candidate {
-    /// `None` if it needs a snapshot that is gone.
-    async fn position(
-        &self,
-        db: &Database,
-        table: StreamId,
-    ) -> Result<Option<(Version, Option<SnapshotCursor>)>> {
-        let Some(trim) = self.in_snapshot_of else { return Ok(Some((self.start, None))) };
-        let found = db.retrying(|| Snapshot::of_deleted_at(&db.0.session, table, trim)).await?;
-        Ok(found.filter(|of| of.through >= trim).and_then(|of| {
-            let rest = SnapshotCursor { position: of.position()?, checkpoint: self.start };
-            Some((of.through, Some(rest)))
-        }))
     }
 }
 

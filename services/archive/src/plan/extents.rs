@@ -51,6 +51,8 @@ pub struct Extent {
     pub(super) is_renumbered: bool,
     /// Whether the record of its creation is lost.
     pub(super) is_nameless: bool,
+    /// Whether a snapshot has its lost records. Readers look for that only if the ledger has a floor.
+    pub(super) needs_floor: bool,
 }
 
 /// A stream that lacks records.
@@ -87,7 +89,14 @@ impl Plan {
             let end = Some(history.end).filter(|end| end.version <= through);
             plan.streams.insert(
                 stream,
-                Extent { trim, through, end, is_renumbered: false, is_nameless: false },
+                Extent {
+                    trim,
+                    through,
+                    end,
+                    is_renumbered: false,
+                    is_nameless: false,
+                    needs_floor: false,
+                },
             );
         }
         plan

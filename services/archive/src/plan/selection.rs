@@ -6,6 +6,7 @@ use bytes::Bytes;
 use common::archive::ArchivedBlock;
 use common::catalog::Fork;
 use common::internal::{ConsumerMarks, LedgerRepair, Losses};
+use common::retention::Change;
 use common::{Offset, StreamId, Version, WallTime};
 
 use super::RestoredCatalog;
@@ -96,12 +97,15 @@ impl Selection {
         let records = records.iter().chain(creations).map(|record| (record.to_block(), 1));
         let (mut blocks, first) = (Vec::new(), (fork.version, commit_time));
         append(&mut blocks, first, (StreamId::CATALOG, end(StreamId::CATALOG)), records);
+        let covered = self.streams.iter().filter(|(_, (extent, _))| extent.needs_floor);
+        let mut changes =
+            Vec::from_iter(covered.map(|(id, (of, _))| Change::floor(*id, of.trim.through)));
         if self.incomplete.contains(&StreamId::RETENTION) {
-            // A restore applies no trim without its floor.
-            let changes = self.ledger.changes(catalog.iter().map(|(_, id)| (id, Version::ZERO)));
-            let start = (StreamId::RETENTION, end(StreamId::RETENTION));
-            append(&mut blocks, first, start, LedgerRepair::bodies(&changes));
+            // A restore applies no other trim without its floor.
+            changes.extend(self.ledger.changes(catalog.iter().map(|(_, id)| (id, Version::ZERO))));
         }
+        let start = (StreamId::RETENTION, end(StreamId::RETENTION));
+        append(&mut blocks, first, start, LedgerRepair::bodies(&changes));
         Ok(blocks)
     }
 }

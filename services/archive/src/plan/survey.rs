@@ -1,8 +1,9 @@
 //! Finds the holes that lost objects leave, and narrows a plan to intact blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::ArchivedBlock;
+use common::catalog::Kind;
 use common::internal::snapshot_format::Manifests;
 use common::{Offset, StreamId, Version};
 
@@ -29,14 +30,6 @@ struct Intact {
     end: Position,
 }
 
-struct Compacted {
-    stream: StreamId,
-    /// Its snapshot stream.
-    store: StreamId,
-    /// Whether an intact snapshot reaches its first record.
-    is_covered: bool,
-}
-
 impl Survey {
     /// Takes the next intact block of its stream.
     pub fn note(&mut self, plan: &Plan, block: &ArchivedBlock) -> Result<(), String> {
@@ -59,23 +52,11 @@ impl Survey {
 
     /// Changes the plan after the last block. No lost block is above `damaged_through`.
     pub fn narrow(mut self, plan: &mut Plan, damaged_through: Version) {
-        let compacted = self.fit_to_snapshots(plan);
+        let covered = self.fit_to_snapshots(plan);
         let mut losses = BTreeMap::new();
         for (stream, extent) in &mut plan.streams {
             let intact = self.intact(*stream, extent);
             losses.insert(*stream, intact.narrow(*stream, extent, damaged_through));
-        }
-        for Compacted { stream, store, is_covered } in compacted {
-            let first = plan.streams[&stream].trim.first_offset.0;
-            let loss = if is_covered {
-                let has_hole = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
-                has_hole.then(|| format!("its snapshot has the keys before offset {first}"))
-            } else {
-                let is_lost = first > 0 && !losses[&store].is_empty();
-                is_lost
-                    .then(|| format!("may lack keys before offset {first}: their snapshot is lost"))
-            };
-            losses.entry(stream).or_default().extend(loss);
         }
         let lacks_names = losses.get(&StreamId::CATALOG).is_some_and(|losses| !losses.is_empty());
         for (stream, losses) in &mut losses {
@@ -92,6 +73,7 @@ impl Survey {
                 plan.losses.remove(stream);
             }
         }
+        self.report_snapshots(plan, &covered, &mut losses);
         for (stream, name) in self.catalog.catalog.all_streams() {
             losses
                 .get(&stream)
@@ -102,9 +84,9 @@ impl Survey {
     }
 
     /// Ends a hole or a lost tail where the snapshot that has its records ends, so that readers of that
-    /// snapshot can continue in the stream.
-    fn fit_to_snapshots(&mut self, plan: &Plan) -> Vec<Compacted> {
-        let mut compacted = Vec::new();
+    /// snapshot can continue in the stream. Returns the streams that have such an intact snapshot.
+    fn fit_to_snapshots(&mut self, plan: &Plan) -> BTreeSet<StreamId> {
+        let mut covered = BTreeSet::new();
         for (&stream, extent) in &plan.streams {
             let catalog = &self.catalog.catalog;
             let store = catalog.snapshot_stream(stream).filter(|_| catalog.contains(stream));
@@ -124,10 +106,44 @@ impl Survey {
                 own.trim.through = own.trim.through.min(last.through);
                 self.streams.insert(stream, own);
             }
-            let is_covered = covering.is_some_and(|last| last.first_chunk > trim);
-            compacted.push(Compacted { stream, store, is_covered });
+            let is_intact = covering.is_some_and(|last| last.is_intact(catalog.kind(stream), trim));
+            covered.extend(is_intact.then_some(stream));
         }
-        compacted
+        covered
+    }
+
+    /// Says of each trimmed stream whether a snapshot makes up for its losses, or is lost itself.
+    fn report_snapshots(
+        &self,
+        plan: &mut Plan,
+        covered: &BTreeSet<StreamId>,
+        losses: &mut BTreeMap<StreamId, Vec<String>>,
+    ) {
+        let has_nameless = plan.streams.values().any(|extent| extent.is_nameless);
+        let catalog = &self.catalog.catalog;
+        for (_, stream) in
+            catalog.iter().filter(|(_, id)| catalog.kind(*id) != Some(Kind::Internal))
+        {
+            let Some(extent) = plan.streams.get_mut(&stream) else { continue };
+            let first = extent.trim.first_offset.0;
+            let is_incomplete = |store| {
+                plan.losses.contains_key(&store)
+                    || losses.get(&store).is_some_and(|of| !of.is_empty())
+            };
+            let loss = if covered.contains(&stream) {
+                extent.needs_floor = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
+                extent
+                    .needs_floor
+                    .then(|| format!("its snapshot has the keys before offset {first}"))
+            } else {
+                // A stream that has lost its name may be this one's snapshot.
+                let is_lost = first > 0
+                    && catalog.snapshot_stream(stream).map_or(has_nameless, is_incomplete);
+                is_lost
+                    .then(|| format!("lacks the keys before offset {first}, if it was compacted"))
+            };
+            losses.entry(stream).or_default().extend(loss);
+        }
     }
 
     fn intact(&self, stream: StreamId, extent: &Extent) -> Intact {

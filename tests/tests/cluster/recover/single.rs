@@ -298,13 +298,30 @@ fn a_table_keeps_the_lost_records_that_an_intact_snapshot_has() {
         let (report, node) = salvage(&directory);
         assert_eq!(stream(&report, "t")["unreadable_table"], false, "{loss}");
         node.cli(&["table", "put", "t", "new", "v"]);
-        node.cli(&["cursor", "drop", "t", "holds"]);
         for _ in 0..2 {
-            let rows = node.cli(&["table", "scan", "t"]).json();
-            assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys, "{loss}");
+            for read in [&["table", "scan", "t"][..], &["pull", "t"]] {
+                let rows = node.cli(read).json();
+                assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys, "{loss}");
+            }
             node.cli(&["stream", "compact", "t"]);
         }
     }
+}
+
+#[test]
+fn a_salvage_lists_the_compacted_stream_whose_snapshot_is_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let directory = root.path().join("node");
+    let node = Node::start(&directory, &[]);
+    node.cli(&["stream", "create", "topic"]);
+    node.cli(&["append", "topic", "v"]);
+    node.cli(&["stream", "compact", "topic"]);
+    let chunk = node.cli(&["pull", "__snapshot/16"]).json()[0]["version"].clone();
+    node.stop();
+    let frame = frames(&directory).into_iter().find(|of| chunk == of.version).unwrap();
+    frame.flip_a_bit(&directory, Place::Body);
+    let (report, _node) = salvage(&directory);
+    assert_eq!(stream(&report, "topic")["may_lack_keys"], true);
 }
 
 #[test]

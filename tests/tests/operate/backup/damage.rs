@@ -167,8 +167,9 @@ fn a_table_keeps_the_lost_records_that_its_snapshot_has() {
         let node = scratch.start("old", &[]);
         node.cli(&["table", "create", "t"]);
         node.cli(&["table", "put", "t", "a", "v"]);
+        node.cli(&["cursor", "create", "t", "holds"]);
+        // Compaction has yet to trim it, so it has no floor.
         node.cli(&["stream", "compact", "t"]);
-        node.cli(&["cursor", "create", "t", "holds", "--newest"]);
         scratch.back_up(&node);
         node.cli(&["table", "put", "t", "b", "v"]);
         scratch.back_up(&node);
@@ -185,11 +186,11 @@ fn a_table_keeps_the_lost_records_that_its_snapshot_has() {
 
         let node = scratch.start("new", &[]);
         node.cli(&["table", "put", "t", "new", "v"]);
-        node.cli(&["cursor", "drop", "t", "holds"]);
         let keys = Vec::from_iter(["a", "b"].into_iter().chain(later).chain(["new"]));
         for _ in 0..2 {
-            let rows = node.cli(&["table", "scan", "t"]).json();
-            assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys);
+            for rows in [node.cli(&["table", "scan", "t"]).json(), pull(&node, "t")] {
+                assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), keys);
+            }
             node.cli(&["stream", "compact", "t"]);
         }
     }
@@ -197,20 +198,23 @@ fn a_table_keeps_the_lost_records_that_its_snapshot_has() {
 
 #[test]
 fn a_restore_lists_the_table_whose_snapshot_is_lost() {
-    let scratch = Scratch::new();
-    let node = scratch.start("old", &[]);
-    node.cli(&["table", "create", "t"]);
-    node.cli(&["table", "put", "t", "a", "v"]);
-    node.cli(&["stream", "compact", "t"]);
-    scratch.back_up(&node);
-    node.cli(&["table", "put", "t", "b", "v"]);
-    node.cli(&["stream", "compact", "t"]);
-    scratch.back_up(&node);
-    node.cli(&["table", "put", "t", "c", "v"]);
-    scratch.back_up(&node);
-    fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[1]).unwrap();
-    let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
-    assert!(report.stdout.contains("may lack keys before offset 2"), "{}", report.stdout);
+    // The first compaction creates the snapshot's stream, and the second writes the one that is needed.
+    for lost in [1, 2] {
+        let scratch = Scratch::new();
+        let node = scratch.start("old", &[]);
+        node.cli(&["table", "create", "t"]);
+        scratch.back_up(&node);
+        for key in ["a", "b"] {
+            node.cli(&["table", "put", "t", key, "v"]);
+            node.cli(&["stream", "compact", "t"]);
+            scratch.back_up(&node);
+        }
+        node.cli(&["table", "put", "t", "c", "v"]);
+        scratch.back_up(&node);
+        fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[lost]).unwrap();
+        let report = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
+        assert!(report.stdout.contains("lacks the keys before offset 2"), "{}", report.stdout);
+    }
 }
 
 #[test]
