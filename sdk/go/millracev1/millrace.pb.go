@@ -1731,7 +1731,7 @@ type PullResponse struct {
 	WithRows bool `protobuf:"varint,15,opt,name=with_rows,json=withRows,proto3" json:"with_rows,omitempty"`
 	// In the first response: the request's. Nodes up to 0.4.0 ignore that field, and leave this one out.
 	LeaseMs *uint64 `protobuf:"varint,16,opt,name=lease_ms,json=leaseMs,proto3,oneof" json:"lease_ms,omitempty"`
-	// In the first response: set if a consumer by prefix cannot retain new streams and dropped tables.
+	// In the first response: set if a consumer by prefix cannot retain its streams, or a restore may have lost one.
 	Warning       *string `protobuf:"bytes,17,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -41,11 +41,13 @@ impl Cursors {
         let Some(rollback) = db.retrying(|| Rollback::find(&db.0.session)).await? else {
             return Ok(None);
         };
-        let source = (self.prefix_stream().unwrap_or(StreamId::ZERO), prefix);
-        match self.check_admitted(rollback, &self.stored().await?, &[source]).await {
+        let check = || rollback.check_first_cursors(&db.0.session, self.name(), &[], prefix);
+        match db.retrying(check).await {
             Err(error) if error.code() == Code::AbandonedVersion => Ok(Some(format!(
-                "the cluster was restored, and has no table under the prefix {prefix:?}. If the consumer \
-                 has read one, the restore has lost it: discard its rows"
+                "a restore or salvage may have lost a table under the prefix {prefix:?}. If consumer {:?} \
+                 has read one, discard its rows. Then run `millrace cluster accept-restore --new-consumer` \
+                 with its name",
+                self.name()
             ))),
             checked => checked.map(|()| None),
         }
