@@ -135,10 +135,7 @@ impl Gateway {
         let needs_rows = request.with_rows && token.is_none_or(|of| of.starts_hash.is_some());
         let options = if needs_rows { options.with_rows() } else { options };
         let streams = match (consumer, start) {
-            // A dropped table has lost its snapshot, and so its rows.
-            (Some(consumer), Start::Oldest | Start::After(_))
-                if request.prefix.is_none() && !needs_rows =>
-            {
+            (Some(consumer), Start::Oldest | Start::After(_)) if request.prefix.is_none() => {
                 let given = if let Start::After(version) = start { version } else { Version::ZERO };
                 let after = given.max(Version(request.skip_deleted_through));
                 self.db.find_for_consumer(consumer, &request.streams, after).await?

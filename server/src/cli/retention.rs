@@ -407,7 +407,7 @@ pub(super) async fn find_consumed(
         Err(error) if error.code() == Code::PermissionDenied => Vec::new(),
         dropped => dropped?,
     };
-    match dropped.into_iter().rfind(|table| table.name() == argument || Some(table.id()) == id) {
+    match dropped.into_iter().find(|table| table.name() == argument || Some(table.id()) == id) {
         Some(table) => Ok((table.id(), Some(table))),
         None => Ok((found?, None)),
     }

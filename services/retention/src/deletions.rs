@@ -46,6 +46,11 @@ pub(crate) struct Dropped {
 }
 
 impl Unpurged {
+    /// The dropped tables and their snapshot streams.
+    pub(crate) fn of_dropped(&self) -> BTreeSet<StreamId> {
+        self.dropped.iter().flat_map(|(id, of)| of.store.into_iter().chain([*id])).collect()
+    }
+
     pub(crate) fn remove(&mut self, stream: StreamId) {
         self.streams.remove(&stream);
         self.dropped.remove(&stream);

@@ -1,7 +1,7 @@
 //! Finds the dropped tables that a consumer has yet to read, so that the purge keeps them.
 //!
-//! A subscription by prefix is at its main cursor, because it may not have seen the table. Any other consumer
-//! keeps its cursors. A table keeps its snapshots for both.
+//! A subscription by prefix is at its main cursor, because it may not have seen the table. It keeps only the
+//! cursors that do not inherit that position, as in a snapshot. Any other consumer keeps all of its cursors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use common::retention::Cursor;
 use common::{LogBug, StreamId, Version};
 
 use crate::context::Context;
-use crate::deletions::Dropped;
+use crate::deletions::{Dropped, Unpurged};
 
 /// A consumer that needs a stream's records after a version.
 pub(crate) struct Waiting {
@@ -46,11 +46,8 @@ struct Main {
     began: Version,
 }
 
-pub(crate) async fn readers(
-    cx: Context<'_>,
-    dropped: &BTreeMap<StreamId, Dropped>,
-) -> Result<Readers> {
-    let ids = dropped.iter().flat_map(|(id, of)| of.store.into_iter().chain([*id]));
+pub(crate) async fn readers(cx: Context<'_>, deleted: &Unpurged) -> Result<Readers> {
+    let (dropped, ids) = (&deleted.dropped, deleted.of_dropped());
     let last = dropped.values().map(|of| of.deletion).max().unwrap_or_default();
     let mut states = BTreeMap::new();
     for some in Vec::from_iter(ids).chunks(cx.settings.described_max) {
@@ -59,8 +56,8 @@ pub(crate) async fn readers(
     }
     let has_records = |of: &StreamState| of.first_offset < of.next_offset;
     let tables = dropped.iter().filter_map(|(id, &Dropped { deletion, store })| {
-        let (state, snapshots) = (states[id], store.map(|id| states[&id]).filter(has_records));
-        (has_records(&state) || snapshots.is_some())
+        let (state, snapshots) = (states[id], store.map(|id| states[&id]));
+        (has_records(&state) || snapshots.as_ref().is_some_and(has_records))
             .then_some((*id, Table { state, snapshots, deletion }))
     });
     let tables = BTreeMap::from_iter(tables);
@@ -91,18 +88,29 @@ async fn by_prefix(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
                 && position < table.state.last_version
                 && began < table.deletion
         });
-        waiting.extend(unread.flat_map(|table| table.waits_for(&consumer, position)));
+        waiting.extend(unread.map(|table| waits_for(table.state, &consumer, position)));
     }
     Ok(waiting)
 }
 
 async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Result<Vec<Waiting>> {
-    let ids = Vec::from_iter(tables.keys().copied());
+    let deletions = BTreeMap::from_iter(tables.iter().map(|(id, of)| (*id, of.deletion)));
     let select = move |ledger: &LedgerReplica| {
-        let names = ids.iter().flat_map(|id| ledger.consumers_of(*id)).map(|name| &**name);
-        ledger.positions(BTreeSet::from_iter(names), &BTreeSet::new())
+        let cursors =
+            || deletions.keys().flat_map(|id| ledger.consumers_of(*id).map(|name| (*id, &**name)));
+        let separate = cursors().filter_map(|(id, name)| {
+            let tags = ledger.tags(id, name);
+            let main = tags.subscription.filter(|of| of.has_prefix)?.main;
+            let is_before = ledger.cursor(main, name).is_some_and(|of| of.through < deletions[&id]);
+            Some(((id, name.to_owned()), is_before && !tags.inherits))
+        });
+        let names = BTreeSet::from_iter(cursors().map(|(_, name)| name));
+        (
+            ledger.positions(names, &deletions.keys().copied().collect()),
+            BTreeMap::from_iter(separate),
+        )
     };
-    let (_, ledger) = cx.session.ledger(select).await?;
+    let (_, (ledger, is_needed_by_prefix)) = cx.session.ledger(select).await?;
     let catalog = last_cursors_catalog(cx.session, &ledger).await?;
     let live = cx.session.look_up(ledger.iter().map(|(id, _)| Selector::Id(*id)).collect()).await?;
     let name_of = |id| live.name(id).or(catalog.deleted_name(id)).unwrap_or_default();
@@ -111,20 +119,21 @@ async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
         let table = tables.get(&stream)?;
         let all =
             ledger.iter().filter_map(|(id, of)| Some((*id, name_of(*id), of.cursors.get(name)?)));
-        table
-            .is_held_by((name_of(stream), &cursor), all)
-            .then(|| table.waits_for(name, cursor.through))
+        let is_held = is_needed_by_prefix.get(&(stream, name.to_owned())) != Some(&false)
+            && table.is_held_by((name_of(stream), &cursor), all);
+        let streams = [table.state].into_iter().chain(table.snapshots);
+        is_held.then(|| streams.map(move |state| waits_for(state, name, cursor.through)))
     });
     Ok(waiting.flatten().collect())
 }
 
 impl Table {
-    /// A consumer has left the table if it has since passed the deletion in the next table of that name. One
-    /// that is still in a snapshot may be behind its cursors. `all` has those, with their streams' names.
+    /// A consumer has left the table if it has since passed the deletion in the next table of that name. In
+    /// that one's snapshot, it is behind its cursor. `all` has its cursors, with their streams' names.
     fn is_held_by<'a>(
         &self,
         (name, own): (&str, &Cursor),
-        mut all: impl Iterator<Item = (StreamId, &'a str, &'a Cursor)> + Clone,
+        all: impl Iterator<Item = (StreamId, &'a str, &'a Cursor)> + Clone,
     ) -> bool {
         let StreamState { stream, last_version, .. } = self.state;
         let has_left = all.clone().any(|(id, other_name, other)| {
@@ -132,22 +141,19 @@ impl Table {
                 && other_name == name
                 && other.through >= self.deletion
                 && other.renewed > own.renewed
+                && all.clone().all(|(_, name, _)| snapshot_owner(name) != Some(id))
         });
         // None could read a record in the deletion's version.
-        own.through < last_version
-            && last_version < self.deletion
-            && (!has_left || all.any(|(_, name, _)| snapshot_owner(name).is_some()))
+        own.through < last_version && last_version < self.deletion && !has_left
     }
+}
 
-    fn waits_for(&self, consumer: &str, after: Version) -> impl Iterator<Item = Waiting> {
-        let streams = [self.state].into_iter().chain(self.snapshots);
-        streams.map(move |StreamState { stream, bytes, .. }| Waiting {
-            stream,
-            consumer: consumer.to_owned(),
-            after,
-            bytes,
-        })
-    }
+fn waits_for(
+    StreamState { stream, bytes, .. }: StreamState,
+    consumer: &str,
+    after: Version,
+) -> Waiting {
+    Waiting { stream, consumer: consumer.to_owned(), after, bytes }
 }
 
 fn main_cursors(ledger: &LedgerReplica) -> Vec<Main> {

@@ -41,11 +41,9 @@ impl Purge {
             return result;
         }
         let mut due = Vec::from_iter(self.due.streams.iter().copied());
-        let readers = dropped::readers(cx, &self.due.dropped).await;
+        let readers = dropped::readers(cx, &self.due).await;
         let Readers { by_prefix, by_cursor } = readers.unwrap_or_else(|error| {
-            let unknown =
-                self.due.dropped.iter().flat_map(|(id, of)| of.store.into_iter().chain([*id]));
-            let unknown = BTreeSet::from_iter(unknown);
+            let unknown = self.due.of_dropped();
             due.retain(|stream| !unknown.contains(stream));
             result = Err(error);
             Readers::default()
@@ -83,7 +81,9 @@ impl Purge {
             let floors = states.iter().map(|of| of.trimmed_through.max(of.last_version));
             self.highest_floor = floors.fold(self.highest_floor, Version::max);
             let is_purged = |of: &mut StreamState| {
-                of.first_offset == of.next_offset && !ledger.contains_key(&of.stream)
+                of.first_offset == of.next_offset
+                    && !kept.contains(&of.stream)
+                    && !ledger.contains_key(&of.stream)
             };
             for state in states.extract_if(.., is_purged) {
                 self.due.remove(state.stream);

@@ -319,6 +319,109 @@ fn consumers_finish_the_snapshot_of_a_dropped_table() {
 }
 
 #[test]
+fn a_prefix_finishes_a_dropped_table_in_which_it_is_behind_its_position() {
+    for is_remote in [false, true] {
+        with_node(async |node, db| {
+            let (table, kept) = (typed(&db, "order-a").await, typed(&db, "order-b").await);
+            for key in 1..=3 {
+                insert(&db, &[&table], key).await;
+            }
+            node.cli(&["stream", "compact", "order-a"]);
+            eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+            let last = insert(&db, &[&kept], 4).await;
+            // It has read the other table, and gains this one with the prefix.
+            drop(db.subscribe("audit", &[kept.stream()], Start::After(last)).await.unwrap());
+            drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+            db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+
+            let mut read = Vec::new();
+            while read.len() < 3 {
+                wait_for_purge(node, &db).await;
+                let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+                let batch = next_with_records(&mut audit).await;
+                read.extend(keys(&batch));
+                if !is_remote {
+                    audit.checkpoint(batch.version).await.unwrap();
+                    continue;
+                }
+                let advance =
+                    json!({"prefix": "order-", "consumer": "audit", "version": batch.version.0});
+                let refused = api::call(node, "advance-cursor", advance).to_string();
+                assert!(refused.contains("is partial"), "{refused}");
+                for _ in 0..2 {
+                    read.extend(keys(&next_with_records(&mut audit).await));
+                }
+                let advance = json!({"prefix": "order-", "consumer": "audit", "version": last.0});
+                assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
+            }
+            assert_eq!(read, ["[1]", "[2]", "[3]"].map(|key| (table.stream().id(), key.into())));
+            let store = kept.stream().id().plus(1);
+            eventually("the purge", async || is_empty(node, store).await).await;
+        });
+    }
+}
+
+#[test]
+fn a_checkpoint_before_a_delivered_deletion_moves_the_cursor_in_the_snapshot() {
+    with_node(async |node, db| {
+        let table = typed(&db, "order-a").await;
+        let first = insert(&db, &[&table], 1).await;
+        insert(&db, &[&table], 2).await;
+        node.cli(&["stream", "compact", "order-a"]);
+        eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+        let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        while audit.next_batch().await.unwrap().deleted.is_empty() {}
+        audit.checkpoint(first).await.unwrap();
+        drop(audit);
+        wait_for_purge(node, &db).await;
+        let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+        assert_eq!(
+            keys(&next_with_records(&mut audit).await),
+            [(table.stream().id(), "[2]".into())]
+        );
+    });
+}
+
+#[test]
+fn a_reset_frees_the_snapshot_of_a_dropped_table() {
+    with_node(async |node, db| {
+        let table = typed(&db, "order-a").await;
+        insert(&db, &[&table], 1).await;
+        node.cli(&["stream", "compact", "order-a"]);
+        eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+        let resets = || SubscribeOptions::new().deliver_resets();
+        drop(db.subscribe_with("listed", &[table.stream()], resets()).await.unwrap());
+        drop(db.subscribe_with("prefix", &[], resets().prefix("order-")).await.unwrap());
+        db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        let successor = typed(&db, "order-a").await;
+        let last = insert(&db, &[&successor], 2).await;
+        let listed = db.subscribe_with("listed", &[successor.stream()], resets()).await;
+        for mirror in [listed, db.subscribe_with("prefix", &[], resets().prefix("order-")).await] {
+            let mut mirror = mirror.unwrap();
+            while mirror.next_batch().await.unwrap().version < last {}
+            mirror.checkpoint(last).await.unwrap();
+        }
+        eventually("the purge", async || is_empty(node, table.stream().id().plus(1)).await).await;
+    });
+}
+
+#[test]
+fn dropped_tables_of_one_name_are_read_in_their_order() {
+    with_node(async |node, db| {
+        for key in 1..=2 {
+            let table = typed(&db, "order-a").await;
+            node.cli(&["cursor", "create", "order-a", "c"]);
+            insert(&db, &[&table], key).await;
+            db.run(async |tx| tx.delete_table(&table).await).await.unwrap();
+        }
+        for key in ["[1]", "[2]"] {
+            assert_eq!(node.cli(&["pull", "order-a", "--cursor", "c"]).one_json()["key"], key);
+        }
+    });
+}
+
+#[test]
 fn a_consumer_gets_the_rows_of_a_dropped_table_at_its_cursor() {
     with_node(async |node, db| {
         let table = typed(&db, "order-a").await;

@@ -55,6 +55,8 @@ pub(super) struct Cursors {
     due: Arc<Mutex<BTreeMap<StreamId, Version>>>,
     /// Of a prefix: deleted streams whose cursors no checkpoint can move, and which may lag.
     deleted: Arc<Mutex<BTreeSet<StreamId>>>,
+    /// Delivered deletions that no checkpoint has reached. Earlier ones still move those streams' cursors.
+    deletions: Arc<Mutex<BTreeSet<(Version, StreamId)>>>,
     /// Of a subscription or a feed: [`Cursors::advance`] then fails if another consumer has advanced them.
     writes: Option<Arc<CursorWrites>>,
 }
@@ -97,6 +99,7 @@ impl Cursors {
             subscription: None,
             due: Arc::default(),
             deleted: Arc::default(),
+            deletions: Arc::default(),
             writes: None,
         }
     }
@@ -184,6 +187,16 @@ impl Cursors {
         Ok(())
     }
 
+    /// Takes over a prefix's [separate](super::prefix::Progress::separate) cursors on deleted streams, before
+    /// it opens. It moves those on the tables that it reads, and drops the others once it has passed them.
+    pub(super) fn add_deleted(&self, separate: &BTreeSet<StreamId>, read: &BTreeSet<StreamId>) {
+        let deleted = separate - &lock(&self.streams);
+        let (moved, passed): (Vec<_>, Vec<_>) = deleted.iter().partition(|id| read.contains(id));
+        self.writes.iter().for_each(|own| own.add(&moved));
+        lock(&self.streams).extend(moved);
+        lock(&self.deleted).extend(passed);
+    }
+
     /// Fails if these cursors and `extra` more would have to change in one transaction, and cannot.
     pub(super) fn check_count(&self, extra: usize) -> Result<()> {
         let (count, max) =
@@ -213,7 +226,13 @@ impl Cursors {
     /// Must precede a checkpoint of the batch.
     pub(super) fn note_delivered(&self, batch: &Batch) {
         self.add_due(batch.records.iter().map(|record| record.stream), batch.version);
-        batch.deleted.iter().for_each(|stream| self.forget(*stream));
+        for &stream in &batch.deleted {
+            if lock(&self.due).contains_key(&stream) {
+                lock(&self.deletions).insert((batch.version, stream));
+            } else {
+                self.forget(stream);
+            }
+        }
     }
 
     /// Takes over from the cursors of a subscription that was opened again, after what it had delivered.
@@ -232,6 +251,9 @@ impl Cursors {
     /// Never moves a cursor back. Renews its lease, if it has one.
     pub(super) fn advance(&self, through: Version) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            let passed =
+                Vec::from_iter(lock(&self.deletions).extract_if(.., |(at, _)| *at <= through));
+            passed.into_iter().for_each(|(_, stream)| self.forget(stream));
             let streams = match self.subscription.filter(|_| self.is_sparse()) {
                 Some(id) => main_first(Some(id.main), lock(&self.due).keys().copied()),
                 None => self.all(),

@@ -78,12 +78,15 @@ pub(super) async fn check_deleted(
     let began = progress.began.filter(|_| start == Start::Oldest);
     let main = began.and(progress.applied).unwrap_or_default();
     let readable = found.iter().filter_map(|(id, of)| {
-        let start = of.applied.max(main);
+        let is_separate = progress.separate.contains(id);
+        let start = if is_separate { of.applied } else { of.applied.max(main) };
         // It has never listed a table that was deleted before it began.
         let began = began.filter(|_| own.iter().all(|cursor| cursor.stream != *id));
         let is_table = deleted[id].kind == Kind::Table;
         let candidate = Candidate { start, deleted_after: began.unwrap_or_default() };
-        (reads_dropped && is_table && of.trimmed_through <= start).then_some((*id, candidate))
+        // A separate cursor may be in the snapshot.
+        let is_readable = is_separate || of.trimmed_through <= start;
+        (reads_dropped && is_table && is_readable).then_some((*id, candidate))
     });
     let dropped = Box::pin(Dropped::find(db, readable.collect(), &deleted)).await?;
     found.retain(|id, _| !dropped.contains(*id));
@@ -111,7 +114,7 @@ pub(super) async fn check_replaced(
     if unread.is_empty() {
         return Ok(());
     }
-    let mut own = last_cursors(cursors).await?;
+    let (mut own, _) = last_cursors(cursors).await?;
     own.sort_by_key(|cursor| core::cmp::Reverse(cursor.checkpoint));
     let Some(after) = own.last().map(|lowest| lowest.checkpoint.max(skip_through)) else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! The tables that were dropped while a consumer was stopped, and whose records it still gets.
 //!
-//! A subscription by prefix has no cursors on them: the purge keeps their records until its position has
-//! passed them. Any other consumer keeps its cursor, and lists the table. Both meet each deletion at its
-//! version, as they would have while running.
+//! For a subscription by prefix, the purge keeps their records until its position has passed them, and only
+//! its [separate](Progress::separate) cursors. Any other consumer keeps its cursor, and lists the table. Both
+//! meet each deletion at its version, as they would have while running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,8 @@ use common::retention::Retention;
 use super::annotations::Annotations;
 use super::cursors::Cursors;
 use super::follower::Starts;
+use super::positions::Positions;
+use super::prefix::Progress;
 use crate::stream::Deleted;
 use crate::{Code, Database, Result, Stream, StreamId, Version};
 
@@ -26,7 +28,7 @@ pub(super) struct Dropped {
     creations: BTreeMap<StreamId, Version>,
 }
 
-/// A deleted table that still has its records after `start`.
+/// A deleted table that still has its records after `start`, or a snapshot of them.
 pub(super) struct Candidate {
     pub(super) start: Version,
     /// An earlier deletion does not concern the subscription.
@@ -85,7 +87,9 @@ impl Database {
         }
         let mut dropped = self.dropped_tables_after(consumer, after).await?;
         dropped.retain(|table| !begun.contains(&table.name));
-        let mut by_name = BTreeMap::from_iter(dropped.into_iter().map(|of| (of.name.clone(), of)));
+        // Of several with one name, the oldest comes first.
+        let mut by_name =
+            BTreeMap::from_iter(dropped.into_iter().rev().map(|of| (of.name.clone(), of)));
         let others = names.iter().filter(|name| !by_name.contains_key(name.as_str()));
         let live = self.find_readable(&Vec::from_iter(others.cloned())).await?;
         by_name.extend(live.into_iter().map(|of| (of.name.clone(), of)));
@@ -173,6 +177,16 @@ impl Dropped {
 
     pub(super) fn starts(&self) -> impl Iterator<Item = (StreamId, Version)> {
         self.tables.iter().map(|(id, table)| (*id, table.start))
+    }
+
+    /// The tables that have no cursors of their own begin at the subscription's position.
+    pub(super) fn add_starts(&self, positions: &mut Positions, progress: &Progress) {
+        for (id, start) in self.starts() {
+            if !(progress.separate.contains(&id) && positions.starts.contains_key(&id)) {
+                positions.starts.insert(id, start);
+                positions.snapshots.remove(&id);
+            }
+        }
     }
 
     /// The changes through the version of the listing. `all` has the subscription's streams.

@@ -31,6 +31,9 @@ pub(super) struct Progress {
     /// Its cursors on deleted streams. Each counts until it has advanced after the purge, which needed a
     /// skip.
     pub(super) last_cursors: Vec<LastCursor>,
+    /// The streams, live or deleted, whose cursors do not inherit the main one's position: they are before
+    /// it, in a snapshot, or have a lease.
+    pub(super) separate: BTreeSet<StreamId>,
     /// Its lowest cursor. A stream without one must have lost nothing since.
     pub(super) lowest: Option<Version>,
     /// Where its main cursor belongs, if that is missing.
@@ -75,11 +78,13 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
     let is_own = |of: &Stored| {
         of.tags.subscription.is_some_and(|id| Some(id.main) == cursors.prefix_stream())
     };
+    let (mut last_cursors, mut separate) = last_cursors(cursors).await?;
+    separate
+        .extend(stored.iter().filter(|(_, of)| is_own(of) && !of.tags.inherits).map(|(id, _)| *id));
     // Without the main cursor, its own are those of a first start that was interrupted.
     let live = stored.into_values().filter(|of| main.position.is_some() || !is_own(of));
     let live = Vec::from_iter(live.filter(|of| of.position.is_some()));
     let lowest = live.iter().filter_map(|of| of.position).min();
-    let mut last_cursors = last_cursors(cursors).await?;
     if let (Some(position), Some(SubscriptionId { began, .. })) =
         (main.position, main.tags.subscription)
     {
@@ -90,6 +95,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
             began: Some(began),
             accepted: main.tags.accepted_through,
             last_cursors,
+            separate,
             lowest,
             on_reset: cursors.on_reset,
             ..Progress::default()
@@ -188,8 +194,11 @@ pub(super) fn lowest_applied(positions: impl IntoIterator<Item = Version>) -> Op
     positions.into_iter().filter(|position| *position > Version::ZERO).min()
 }
 
-/// The consumer's cursors on deleted streams, whether or not they are purged.
-pub(super) async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
+/// The consumer's cursors on deleted streams, whether or not they are purged, and the
+/// [separate](Progress::separate) ones among them.
+pub(super) async fn last_cursors(
+    cursors: &Cursors,
+) -> Result<(Vec<LastCursor>, BTreeSet<StreamId>)> {
     let (session, name) = (&cursors.db.0.session, cursors.name());
     let (main, live) = (cursors.prefix_stream(), Arc::new(BTreeSet::from_iter(cursors.all())));
     let find = || async {
@@ -200,12 +209,18 @@ pub(super) async fn last_cursors(cursors: &Cursors) -> Result<Vec<LastCursor>> {
             let own = ledger.streams_of(&consumer).filter(|(stream, tags)| {
                 tags.subscription.map(|id| id.main) == main && !live.contains(stream)
             });
-            ledger.positions([&*consumer], &own.map(|(stream, _)| stream).collect())
+            let own = BTreeMap::from_iter(own);
+            (ledger.positions([&*consumer], &own.keys().copied().collect()), own)
         };
-        let (_, ledger) = session.ledger_of(LedgerScope::consumer(name), read).await?;
+        let (_, (ledger, own)) = session.ledger_of(LedgerScope::consumer(name), read).await?;
         let catalog = last_cursors_catalog(session, &ledger).await?;
         let remaining = catalog.remaining_cursors(&ledger).into_iter().map(|(_, cursor)| cursor);
-        Ok(remaining.chain(catalog.recorded_cursors(name)).collect())
+        let separate =
+            own.into_iter().filter(|(id, tags)| !tags.inherits && catalog.is_deleted(*id));
+        Ok((
+            remaining.chain(catalog.recorded_cursors(name)).collect(),
+            separate.map(|of| of.0).collect(),
+        ))
     };
     cursors.db.retrying(find).await
 }

@@ -219,17 +219,24 @@ impl Database {
             options.start = Start::Oldest;
         }
         let is_plain = cursors.needs_admission() && !all.iter().any(|stream| stream.is_table());
-        if let Some(prefix) = prefix.as_ref().filter(|_| is_plain && warning.is_none()) {
-            warning = Box::pin(cursors.warning_of_lost_tables(prefix)).await?;
+        if let Some(prefix) = prefix.as_ref().filter(|_| is_plain) {
+            let lost = Box::pin(cursors.warning_of_lost_tables(prefix)).await?;
+            warning = warning
+                .into_iter()
+                .chain(lost)
+                .reduce(|first, second| format!("{first}; {second}"));
         }
         let (start, given) = (options.start, options.start.given());
         let (mut progress, mut dropped) =
             options.check_losses(&mut cursors, (streams, &all), listed_at).await?;
+        cursors.add_deleted(&progress.separate, &dropped.streams().map(Stream::id).collect());
         reset.drop_cursors(&cursors).await?;
         let is_unseen =
             |of: &&Stream| skips && stored.get(&of.id).is_some_and(|of| of.position.is_none());
         let unseen = Vec::from_iter(all.iter().copied().filter(is_unseen));
         progress.covered = prefix::covering_positions(&cursors, &unseen).await?;
+        // The purge may have dropped a finished cursor meanwhile.
+        progress.covered.extend(dropped.starts());
         cursors.refusal_of_new = options.refusal_of_new.clone();
         cursors.ends_leases = options.ends_leases;
         let mut positions =
@@ -245,7 +252,7 @@ impl Database {
         }
         all.retain(|stream| !dropped.contains(stream.id));
         all.extend(dropped.streams());
-        dropped.add_to(&mut positions);
+        dropped.add_starts(&mut positions, &progress);
         let past_changes = dropped.changes(&all, listed_at.unwrap_or(latest));
         positions.skip_through(given);
         if options.with_rows && opener != Opener::Itself {
@@ -485,7 +492,7 @@ impl SubscribeOptions {
         prefix: &str,
         progress: &Progress,
     ) -> Result<Dropped> {
-        // Without unread records, a dropped table is purged with its rows at the start.
+        // `with_rows` would also need the dropped tables that have no unread records, and are purged.
         let reads_dropped = self.on_deletion == OnDeletion::Continue
             && cursors.prefix_stream().is_some()
             && !self.with_rows

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use client::internal::{Rollback, stores_of_deleted};
 use client::{Error, Transaction};
+use common::catalog::Kind;
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
 };
@@ -20,8 +21,8 @@ use crate::consume::follower::Starts;
 use crate::consume::positions::{Positions, SnapshotCursor};
 use crate::{Code, Result, StreamId, Version, WallTime};
 
-/// A deleted stream takes no cursor, and its purge drops the old one and trims. Without its snapshot,
-/// a cursor that was in it seems to have moved.
+/// Of the deleted streams, only tables take cursors. A purge drops the old one, and trims. Without its cursor
+/// on the snapshot, a consumer that was in that seems to have moved.
 pub(in crate::consume) const AFTER_DELETION: [Code; 4] =
     [Code::UnknownStream, Code::UnknownCursor, Code::Trimmed, Code::CursorMoved];
 
@@ -195,12 +196,21 @@ impl Cursors {
             }
             let catalog =
                 self.db.look_up(streams.iter().copied().map(Selector::Deleted).collect()).await?;
-            let is_gone =
-                |id: &mut StreamId| Some(*id) != self.prefix_stream() && catalog.is_deleted(*id);
-            let deleted = Vec::from_iter(streams.extract_if(.., is_gone));
+            let mut deleted = streams.clone();
+            deleted.retain(|id| Some(*id) != self.prefix_stream() && catalog.is_deleted(*id));
+            // A cursor that the purge keeps must go on moving, unless nothing else explains the error.
+            let stored = self.stored_of(&deleted).await?;
+            let is_gone = |id: &StreamId| {
+                stored[id].position.is_none() || catalog.deleted_kind(*id) != Some(Kind::Table)
+            };
+            if deleted.iter().any(is_gone) {
+                deleted.retain(is_gone);
+            }
             if deleted.is_empty() {
                 return Err(error);
             }
+            let deleted = BTreeSet::from_iter(deleted);
+            streams.retain(|id| !deleted.contains(id));
             deleted.into_iter().for_each(|stream| self.forget(stream));
         }
     }

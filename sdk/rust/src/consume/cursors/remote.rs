@@ -109,17 +109,23 @@ impl Cursors {
         has_loss(&self.db, &prefix, &progress(self, &prefix).await?).await
     }
 
-    /// Finds the deleted streams on which a subscription by prefix still has cursors.
+    /// Finds the deleted streams on which a subscription by prefix still has cursors. A checkpoint by prefix
+    /// moves those that the purge keeps.
     async fn find_deleted(&self, id: SubscriptionId) -> Result<()> {
         let (name, streams) = (self.name.clone(), lock(&self.streams).clone());
         let others = self.read_own(move |ledger| {
             let own = ledger.streams_of(&name).filter(|(_, tags)| tags.subscription == Some(id));
-            Vec::from_iter(own.map(|(stream, _)| stream).filter(|id| !streams.contains(id)))
+            Vec::from_iter(own.filter(|(id, _)| !streams.contains(id)))
         });
         let others = others.await?;
         let catalog =
-            self.db.look_up(others.iter().copied().map(Selector::Deleted).collect()).await?;
-        lock(&self.deleted).extend(others.into_iter().filter(|id| catalog.is_deleted(*id)));
+            self.db.look_up(others.iter().map(|(id, _)| Selector::Deleted(*id)).collect()).await?;
+        for (stream, tags) in others.into_iter().filter(|(id, _)| catalog.is_deleted(*id)) {
+            let is_moved = self.on_deletion == OnDeletion::Continue
+                && !tags.inherits
+                && catalog.deleted_kind(stream) == Some(Kind::Table);
+            lock(if is_moved { &self.streams } else { &self.deleted }).insert(stream);
+        }
         Ok(())
     }
 
