@@ -163,7 +163,10 @@ impl<'a> Salvage<'a> {
             plan.ledger_repairs =
                 ledger.repair(plan.streams.entry(StreamId::RETENTION).or_default(), live);
         }
-        plan.ledger_repairs.extend(floors);
+        if !floors.is_empty() {
+            plan.streams.entry(StreamId::RETENTION).or_default();
+            plan.ledger_repairs.extend(floors);
+        }
         Ok(plan)
     }
 
@@ -327,8 +330,7 @@ impl<'a> Salvage<'a> {
         let mut floors = Vec::new();
         for (_, id) in self.catalog.iter() {
             let manifest = self.covering_manifest(id);
-            let is_intact =
-                self.has_intact_snapshot(id) && self.streams.contains_key(&StreamId::RETENTION);
+            let is_intact = self.has_intact_snapshot(id);
             if let (Some(manifest), Some(stream)) = (manifest, self.streams.get_mut(&id)) {
                 stream.last_gone = stream.last_gone.min(manifest.through);
                 let is_due =

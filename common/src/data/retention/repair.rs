@@ -62,11 +62,16 @@ impl LedgerRepair {
             if !self.policies.contains(&stream) {
                 changes.push(Change::policy(stream, Policy::UNLIMITED));
             }
-            if trim > self.floors.get(&stream).copied().unwrap_or_default() {
-                changes.push(Change::floor(stream, trim));
-            }
+            changes.extend(self.raise(stream, trim));
         }
         changes
+    }
+
+    /// Raises a stream's floor to its trim, unless it is there.
+    #[must_use]
+    pub fn raise(&self, stream: StreamId, trim: Version) -> Option<Change> {
+        (trim > self.floors.get(&stream).copied().unwrap_or_default())
+            .then(|| Change::floor(stream, trim))
     }
 
     /// The bodies of the blocks with these changes, each with its record count.

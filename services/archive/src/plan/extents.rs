@@ -51,8 +51,9 @@ pub struct Extent {
     pub(super) is_renumbered: bool,
     /// Whether the record of its creation is lost.
     pub(super) is_nameless: bool,
-    /// Whether a snapshot has its lost records. Readers look for that only if the ledger has a floor.
-    pub(super) needs_floor: bool,
+    /// What its floor in the ledger must reach: its start, unless that hides a loss. Without a floor, readers
+    /// look for no snapshot.
+    pub(super) floor: Version,
 }
 
 /// A stream that lacks records.
@@ -79,6 +80,7 @@ impl Plan {
                 plan.lose(stream, history.name, &format!("ends at {through}"));
             }
             let mut trim = history.trim_at(through);
+            let floor = if trim.noted_at > through { Version::ZERO } else { trim.through };
             if trim.noted_at > through {
                 // Lookups of ids then report an unknown outcome, and the audit's verifier a trim.
                 trim = Trim { through: trim.through.min(through), noted_at: through, ..trim };
@@ -89,14 +91,7 @@ impl Plan {
             let end = Some(history.end).filter(|end| end.version <= through);
             plan.streams.insert(
                 stream,
-                Extent {
-                    trim,
-                    through,
-                    end,
-                    is_renumbered: false,
-                    is_nameless: false,
-                    needs_floor: false,
-                },
+                Extent { trim, through, end, is_renumbered: false, is_nameless: false, floor },
             );
         }
         plan

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use common::archive::ArchivedBlock;
 use common::catalog::Fork;
 use common::internal::{ConsumerMarks, LedgerRepair, Losses};
-use common::retention::Change;
 use common::{Offset, StreamId, Version, WallTime};
 
 use super::RestoredCatalog;
@@ -97,13 +96,15 @@ impl Selection {
         let records = records.iter().chain(creations).map(|record| (record.to_block(), 1));
         let (mut blocks, first) = (Vec::new(), (fork.version, commit_time));
         append(&mut blocks, first, (StreamId::CATALOG, end(StreamId::CATALOG)), records);
-        let covered = self.streams.iter().filter(|(_, (extent, _))| extent.needs_floor);
-        let mut changes =
-            Vec::from_iter(covered.map(|(id, (of, _))| Change::floor(*id, of.trim.through)));
-        if self.incomplete.contains(&StreamId::RETENTION) {
-            // A restore applies no other trim without its floor.
-            changes.extend(self.ledger.changes(catalog.iter().map(|(_, id)| (id, Version::ZERO))));
-        }
+        let floor =
+            |id| (id, self.streams.get(&id).map_or(Version::ZERO, |(extent, _)| extent.floor));
+        let changes = if self.incomplete.contains(&StreamId::RETENTION) {
+            self.ledger.changes(catalog.iter().map(|(_, id)| floor(id)))
+        } else {
+            let live =
+                self.incomplete.iter().filter(|id| !id.is_system() && catalog.contains(**id));
+            live.map(|id| floor(*id)).filter_map(|(id, trim)| self.ledger.raise(id, trim)).collect()
+        };
         let start = (StreamId::RETENTION, end(StreamId::RETENTION));
         append(&mut blocks, first, start, LedgerRepair::bodies(&changes));
         Ok(blocks)

@@ -131,10 +131,9 @@ impl Survey {
                     || losses.get(&store).is_some_and(|of| !of.is_empty())
             };
             let loss = if covered.contains(&stream) {
-                extent.needs_floor = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
-                extent
-                    .needs_floor
-                    .then(|| format!("its snapshot has the keys before offset {first}"))
+                extent.floor = extent.trim.through;
+                let has_hole = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
+                has_hole.then(|| format!("its snapshot has the keys before offset {first}"))
             } else {
                 // A stream that has lost its name may be this one's snapshot.
                 let is_lost = first > 0

@@ -197,6 +197,26 @@ fn a_table_keeps_the_lost_records_that_its_snapshot_has() {
 }
 
 #[test]
+fn a_table_whose_floor_is_lost_begins_with_its_snapshot() {
+    let scratch = Scratch::new();
+    let node = scratch.start("old", &[]);
+    node.cli(&["table", "create", "t"]);
+    node.cli(&["cursor", "create", "t", "holds"]);
+    node.cli(&["table", "put", "t", "a", "v"]);
+    node.cli(&["stream", "compact", "t"]);
+    scratch.back_up(&node);
+    node.cli(&["cursor", "drop", "t", "holds"]);
+    node.cli(&["stream", "compact", "t"]);
+    scratch.back_up(&node);
+    node.cli(&["table", "put", "t", "b", "v"]);
+    scratch.back_up(&node);
+    fs::remove_dir_all(&sorted_entries(&scratch.path("backups/data"))[1]).unwrap();
+    let _ = scratch.try_restore("new", &["--accept-loss"]).with_code(0);
+    let rows = pull(&scratch.start("new", &[]), "t");
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| &row["key"])), ["a", "b"]);
+}
+
+#[test]
 fn a_restore_lists_the_table_whose_snapshot_is_lost() {
     // The first compaction creates the snapshot's stream, and the second writes the one that is needed.
     for lost in [1, 2] {
