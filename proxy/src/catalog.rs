@@ -30,7 +30,7 @@ pub(crate) mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, Kind, snapshot_owner};
+use common::catalog::{Catalog, DELETIONS_MAX, Entry, Fork, snapshot_owner};
 use common::internal::{NewStream, skips_ids};
 use common::message::{CommitOutcome, CommitRequest, EpochPlan, Pulled};
 use common::record::decode_records;
@@ -347,13 +347,11 @@ fn is_cleanup(change: &Change) -> bool {
     change.value.is_none() || change.subject == Subject::Floor
 }
 
-/// A consumer may finish a dropped table and its snapshot. The catalog forgets the kinds of old deleted streams.
+/// A consumer may finish a dropped table and its snapshot.
 fn advances_in_deleted_table(change: &Change, catalog: &Catalog) -> bool {
     let owner = catalog.deleted_name(change.stream).and_then(snapshot_owner);
-    let table = owner.unwrap_or(change.stream);
     matches!(change.value, Some(Value::Cursor(_)))
-        && catalog.is_deleted(table)
-        && catalog.deleted_kind(table).is_none_or(|kind| kind == Kind::Table)
+        && catalog.may_be_deleted_table(owner.unwrap_or(change.stream))
 }
 
 /// The streams that a transaction creates or deletes, and its retention changes.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use common::catalog::{Catalog, snapshot_name};
+use common::catalog::{Catalog, SNAPSHOT_PREFIX, snapshot_name};
 use common::internal::Selector;
 use common::{StreamId, Version};
 
@@ -40,10 +40,14 @@ impl Snapshot {
 }
 
 async fn look_up(handle: &SessionHandle, tables: Vec<StreamId>) -> Result<Catalog, Error> {
-    let deletions = handle.deletions(tables).await?.into_iter();
-    let stores =
-        deletions.map(|(id, at)| Selector::DeletedAfter(snapshot_name(id), at.minus_saturating(1)));
-    handle.look_up(stores.collect()).await
+    // One selector, because each scans the later deletions.
+    let prefix = match tables[..] {
+        [table] => snapshot_name(table),
+        _ => SNAPSHOT_PREFIX.to_owned(),
+    };
+    let first = handle.deletions(tables).await?.into_values().min();
+    let stores = first.map(|at| Selector::DeletedAfter(prefix, at.minus_saturating(1)));
+    handle.look_up(Vec::from_iter(stores)).await
 }
 
 /// A compaction that races with the deletion creates a second one.

@@ -65,7 +65,8 @@ pub const AUDIT: &str = "__audit";
 const NAME_HEADER: &str = "millrace.name";
 const DELETED_HEADER: &str = "millrace.deleted";
 const COMPRESSION_HEADER: &str = "millrace.compression";
-const SNAPSHOT_PREFIX: &str = "__snapshot/";
+#[doc(hidden)]
+pub const SNAPSHOT_PREFIX: &str = "__snapshot/";
 const EXPIRY_PREFIX: &str = "__expiry/";
 const TTL_PREFIX: &str = "__ttl/";
 /// Each is followed by the id of the stream with which the companion is deleted.

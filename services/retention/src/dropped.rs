@@ -32,6 +32,7 @@ pub(crate) struct Readers {
     pub(crate) by_cursor: Vec<Waiting>,
 }
 
+#[derive(Clone, Copy)]
 struct Table {
     state: StreamState,
     snapshots: Option<StreamState>,
@@ -64,10 +65,13 @@ pub(crate) async fn readers(cx: Context<'_>, deleted: &Unpurged) -> Result<Reade
     if tables.is_empty() || cx.has_bug(LogBug::DroppedTablePurged) {
         return Ok(Readers::default());
     }
-    Ok(Readers {
-        by_prefix: by_prefix(cx, &tables).await?,
-        by_cursor: by_cursor(cx, &tables).await?,
-    })
+    let mut by_cursor = by_listing(cx, &tables).await?;
+    let all = Vec::from_iter(tables.values().copied());
+    let separate = move |ledger: &LedgerReplica| {
+        Vec::from_iter(all.iter().flat_map(|table| table.by_separate_cursors(ledger)))
+    };
+    by_cursor.extend(cx.session.ledger(separate).await?.1);
+    Ok(Readers { by_prefix: by_prefix(cx, &tables).await?, by_cursor })
 }
 
 async fn by_prefix(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Result<Vec<Waiting>> {
@@ -93,24 +97,17 @@ async fn by_prefix(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
     Ok(waiting)
 }
 
-async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Result<Vec<Waiting>> {
-    let deletions = BTreeMap::from_iter(tables.iter().map(|(id, of)| (*id, of.deletion)));
+/// The consumers that list the tables.
+async fn by_listing(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Result<Vec<Waiting>> {
+    let ids = Vec::from_iter(tables.keys().copied());
     let select = move |ledger: &LedgerReplica| {
-        let cursors =
-            || deletions.keys().flat_map(|id| ledger.consumers_of(*id).map(|name| (*id, &**name)));
-        let separate = cursors().filter_map(|(id, name)| {
-            let tags = ledger.tags(id, name);
-            let main = tags.subscription.filter(|of| of.has_prefix)?.main;
-            let is_before = ledger.cursor(main, name).is_some_and(|of| of.through < deletions[&id]);
-            Some(((id, name.to_owned()), is_before && !tags.inherits))
+        let names = ids.iter().flat_map(|id| {
+            let names = ledger.consumers_of(*id).map(|name| &**name);
+            names.filter(|name| ledger.tags(*id, name).subscription.is_none_or(|of| !of.has_prefix))
         });
-        let names = BTreeSet::from_iter(cursors().map(|(_, name)| name));
-        (
-            ledger.positions(names, &deletions.keys().copied().collect()),
-            BTreeMap::from_iter(separate),
-        )
+        ledger.positions(BTreeSet::from_iter(names), &BTreeSet::new())
     };
-    let (_, (ledger, is_needed_by_prefix)) = cx.session.ledger(select).await?;
+    let (_, ledger) = cx.session.ledger(select).await?;
     let catalog = last_cursors_catalog(cx.session, &ledger).await?;
     let live = cx.session.look_up(ledger.iter().map(|(id, _)| Selector::Id(*id)).collect()).await?;
     let name_of = |id| live.name(id).or(catalog.deleted_name(id)).unwrap_or_default();
@@ -119,15 +116,41 @@ async fn by_cursor(cx: Context<'_>, tables: &BTreeMap<StreamId, Table>) -> Resul
         let table = tables.get(&stream)?;
         let all =
             ledger.iter().filter_map(|(id, of)| Some((*id, name_of(*id), of.cursors.get(name)?)));
-        let is_held = is_needed_by_prefix.get(&(stream, name.to_owned())) != Some(&false)
-            && table.is_held_by((name_of(stream), &cursor), all);
-        let streams = [table.state].into_iter().chain(table.snapshots);
-        is_held.then(|| streams.map(move |state| waits_for(state, name, cursor.through)))
+        table
+            .is_held_by((name_of(stream), &cursor), all)
+            .then(|| table.waits_with_snapshots(name, cursor.through))
     });
     Ok(waiting.flatten().collect())
 }
 
 impl Table {
+    /// The subscriptions by prefix that are before the deletion, and have a position of their own in it.
+    fn by_separate_cursors(&self, ledger: &LedgerReplica) -> Vec<Waiting> {
+        let StreamState { stream, last_version, .. } = self.state;
+        let unread = ledger.consumers_of(stream).filter_map(|name| {
+            let tags = ledger.tags(stream, name);
+            let main = tags.subscription.filter(|of| of.has_prefix && !tags.inherits)?.main;
+            let in_snapshot = self.snapshots.and_then(|of| ledger.cursor(of.stream, name));
+            let own = ledger.cursor(stream, name)?.through;
+            let checkpoint = in_snapshot.map_or(own, |of| of.snapshot_checkpoint());
+            let is_unread =
+                checkpoint < last_version && ledger.cursor(main, name)?.through < self.deletion;
+            is_unread.then(|| self.waits_with_snapshots(name, checkpoint))
+        });
+        unread.flatten().collect()
+    }
+
+    fn waits_with_snapshots(
+        &self,
+        consumer: &str,
+        after: Version,
+    ) -> impl Iterator<Item = Waiting> {
+        [self.state]
+            .into_iter()
+            .chain(self.snapshots)
+            .map(move |state| waits_for(state, consumer, after))
+    }
+
     /// A consumer has left the table if it has since passed the deletion in the next table of that name. In
     /// that one's snapshot, it is behind its cursor. `all` has its cursors, with their streams' names.
     fn is_held_by<'a>(
@@ -143,7 +166,7 @@ impl Table {
                 && other.renewed > own.renewed
                 && all.clone().all(|(_, name, _)| snapshot_owner(name) != Some(id))
         });
-        // None could read a record in the deletion's version.
+        // It stops before the deletion's version, so it could never pass a record in that.
         own.through < last_version && last_version < self.deletion && !has_left
     }
 }

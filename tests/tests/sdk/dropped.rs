@@ -340,19 +340,13 @@ fn a_prefix_finishes_a_dropped_table_in_which_it_is_behind_its_position() {
                 let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
                 let batch = next_with_records(&mut audit).await;
                 read.extend(keys(&batch));
-                if !is_remote {
+                if is_remote {
+                    drop(audit);
+                    let advance = json!({"prefix": "order-", "consumer": "audit", "version": batch.version.0});
+                    assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
+                } else {
                     audit.checkpoint(batch.version).await.unwrap();
-                    continue;
                 }
-                let advance =
-                    json!({"prefix": "order-", "consumer": "audit", "version": batch.version.0});
-                let refused = api::call(node, "advance-cursor", advance).to_string();
-                assert!(refused.contains("is partial"), "{refused}");
-                for _ in 0..2 {
-                    read.extend(keys(&next_with_records(&mut audit).await));
-                }
-                let advance = json!({"prefix": "order-", "consumer": "audit", "version": last.0});
-                assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
             }
             assert_eq!(read, ["[1]", "[2]", "[3]"].map(|key| (table.stream().id(), key.into())));
             let store = kept.stream().id().plus(1);
@@ -381,6 +375,54 @@ fn a_checkpoint_before_a_delivered_deletion_moves_the_cursor_in_the_snapshot() {
             [(table.stream().id(), "[2]".into())]
         );
     });
+}
+
+#[test]
+fn the_snapshot_of_a_new_table_does_not_end_that_of_a_dropped_one() {
+    with_node(async |node, db| {
+        let mut tables = Vec::new();
+        for name in ["order-a", "other"] {
+            let table = typed(&db, name).await;
+            insert(&db, &[&table], 1).await;
+            node.cli(&["stream", "compact", name]);
+            eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+            tables.push(table);
+        }
+        drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+        db.run(async |tx| tx.delete_table(&tables[0]).await).await.unwrap();
+        let mut audit = db.subscribe_with("audit", &[tables[1].stream()], options()).await.unwrap();
+        for id in tables.iter().map(|of| of.stream().id()) {
+            assert_eq!(keys(&next_with_records(&mut audit).await), [(id, "[1]".into())]);
+        }
+    });
+}
+
+#[test]
+fn a_prefix_takes_over_the_cursor_of_a_consumer_that_has_listed_a_dropped_table() {
+    for is_compacted in [false, true] {
+        with_node(async |node, db| {
+            let (table, other) = (typed(&db, "order-a").await, typed(&db, "other").await);
+            insert(&db, &[&table], 1).await;
+            if is_compacted {
+                node.cli(&["stream", "compact", "order-a"]);
+                eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
+            }
+            insert(&db, &[&table, &other], 2).await;
+            for table in [&table, &other] {
+                node.cli(&["cursor", "create", table.name(), "audit"]);
+                db.run(async |tx| tx.delete_table(table).await).await.unwrap();
+            }
+            for key in ["[1]", "[2]"] {
+                wait_for_purge(node, &db).await;
+                let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+                let batch = next_with_records(&mut audit).await;
+                assert_eq!(keys(&batch), [(table.stream().id(), key.into())]);
+                audit.checkpoint(batch.version).await.unwrap();
+            }
+            eventually("the purge", async || is_empty(node, table.stream().id()).await).await;
+            assert_eq!(node.cli(&["pull", "other", "--cursor", "audit"]).one_json()["key"], "[2]");
+        });
+    }
 }
 
 #[test]

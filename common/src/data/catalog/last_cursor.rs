@@ -103,6 +103,14 @@ impl Catalog {
         remaining
     }
 
+    /// Whether it is deleted, and a table or of a forgotten kind. Only those take cursors after a deletion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_deleted_table(&self, stream: StreamId) -> bool {
+        let known = self.streams.deleted(stream).filter(|of| !of.name.is_empty());
+        self.is_deleted(stream) && known.is_none_or(|of| of.kind == Kind::Table)
+    }
+
     /// The streams that record cursors, each with as much of its consumer's name as fits, and its cursor.
     #[doc(hidden)]
     pub fn last_cursor_streams(&self) -> impl Iterator<Item = (StreamId, &str, LastCursor)> {

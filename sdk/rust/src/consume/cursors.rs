@@ -23,6 +23,7 @@ pub(super) use self::change::{AFTER_DELETION, Stored};
 use self::change::{Changed, Target, Write};
 use super::cursor_writes::CursorWrites;
 use super::positions::{Positions, SnapshotCursor};
+use super::prefix::Separate;
 use super::reset::OnReset;
 use super::{Batch, OnDeletion};
 use crate::{Code, Database, Result, StreamId, Version, lock};
@@ -53,7 +54,7 @@ pub(super) struct Cursors {
     subscription: Option<SubscriptionId>,
     /// The cursors that checkpoints must write, each until one has reached its version.
     due: Arc<Mutex<BTreeMap<StreamId, Version>>>,
-    /// Of a prefix: deleted streams whose cursors no checkpoint can move, and which may lag.
+    /// Of a prefix: deleted streams whose cursors may lag. A checkpoint at their ends drops those.
     deleted: Arc<Mutex<BTreeSet<StreamId>>>,
     /// Delivered deletions that no checkpoint has reached. Earlier ones still move those streams' cursors.
     deletions: Arc<Mutex<BTreeSet<(Version, StreamId)>>>,
@@ -187,11 +188,14 @@ impl Cursors {
         Ok(())
     }
 
-    /// Takes over a prefix's [separate](super::prefix::Progress::separate) cursors on deleted streams, before
-    /// it opens. It moves those on the tables that it reads, and drops the others once it has passed them.
-    pub(super) fn add_deleted(&self, separate: &BTreeSet<StreamId>, read: &BTreeSet<StreamId>) {
-        let deleted = separate - &lock(&self.streams);
-        let (moved, passed): (Vec<_>, Vec<_>) = deleted.iter().partition(|id| read.contains(id));
+    /// Takes over a prefix's separate cursors on deleted streams, before it opens. It moves those on the
+    /// tables that it reads, and drops its others once it has passed them.
+    pub(super) fn add_deleted(&self, separate: &Separate, read: &BTreeSet<StreamId>) {
+        let live = lock(&self.streams);
+        let moved = read.iter().filter(|id| separate.contains(id) && !live.contains(id));
+        let passed = separate.own.iter().filter(|id| !read.contains(id) && !live.contains(id));
+        let (moved, passed) = (Vec::from_iter(moved.copied()), Vec::from_iter(passed.copied()));
+        drop(live);
         self.writes.iter().for_each(|own| own.add(&moved));
         lock(&self.streams).extend(moved);
         lock(&self.deleted).extend(passed);
@@ -363,8 +367,9 @@ impl Cursors {
             .snapshot
             .filter(|_| through < old)
             .map(|of| SnapshotCursor { checkpoint: through.max(of.checkpoint), ..of });
-        // A pull of the API starts its snapshots over if their cursors have changed.
-        if self.writes.is_none() && snapshot.is_some() {
+        // A pull of the API starts its snapshots over if their cursors have changed. Its consumer may have
+        // given up a deleted table.
+        if self.writes.is_none() && snapshot.is_some() && !lock(&self.deleted).contains(&stream) {
             let detail = format!("{through} is partial: the snapshot of {stream} ends at {old}");
             return Err(Error::new(Code::Malformed, detail));
         }

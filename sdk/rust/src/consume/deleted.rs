@@ -83,9 +83,12 @@ pub(super) async fn check_deleted(
         // It has never listed a table that was deleted before it began.
         let began = began.filter(|_| own.iter().all(|cursor| cursor.stream != *id));
         let is_table = deleted[id].kind == Kind::Table;
-        let candidate = Candidate { start, deleted_after: began.unwrap_or_default() };
-        // A separate cursor may be in the snapshot.
-        let is_readable = is_separate || of.trimmed_through <= start;
+        let candidate = Candidate { start, main, deleted_after: began.unwrap_or_default() };
+        // A cursor holds the trim, so a checkpoint before that is in the snapshot.
+        let is_in_snapshot =
+            |own: &LastCursor| own.stream == *id && own.checkpoint < of.trimmed_through;
+        let is_readable = of.trimmed_through <= start
+            || (is_separate && progress.last_cursors.iter().any(is_in_snapshot));
         (reads_dropped && is_table && is_readable).then_some((*id, candidate))
     });
     let dropped = Box::pin(Dropped::find(db, readable.collect(), &deleted)).await?;

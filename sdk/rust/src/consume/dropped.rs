@@ -1,7 +1,7 @@
 //! The tables that were dropped while a consumer was stopped, and whose records it still gets.
 //!
 //! For a subscription by prefix, the purge keeps their records until its position has passed them, and only
-//! its [separate](Progress::separate) cursors. Any other consumer keeps its cursor, and lists the table. Both
+//! its [separate](super::prefix::Separate) cursors. Any other consumer keeps its cursor, and lists the table. Both
 //! meet each deletion at its version, as they would have while running.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,8 @@ pub(super) struct Dropped {
 /// A deleted table that still has its records after `start`, or a snapshot of them.
 pub(super) struct Candidate {
     pub(super) start: Version,
+    /// Of a prefix. Once it has reached the deletion, the table's own cursor no longer counts.
+    pub(super) main: Version,
     /// An earlier deletion does not concern the subscription.
     pub(super) deleted_after: Version,
 }
@@ -115,7 +117,11 @@ impl Database {
         let ids = Vec::from_iter(starts.keys().copied());
         let states = self.describe_all(&ids, self.latest_version().await?).await?;
         let unread = states.iter().filter(|of| of.last_version > starts[&of.stream]);
-        let candidate = |id| Candidate { start: starts[&id], deleted_after: Version::ZERO };
+        let candidate = |id| Candidate {
+            start: starts[&id],
+            main: Version::ZERO,
+            deleted_after: Version::ZERO,
+        };
         let candidates = unread.map(|of| (of.stream, candidate(of.stream))).collect();
         let deleted = ids.iter().filter_map(|id| Some((*id, Deleted::find(&catalog, *id)?)));
         let dropped = Box::pin(Dropped::find(self, candidates, &deleted.collect())).await?;
@@ -152,7 +158,9 @@ impl Dropped {
             candidates.get(id).is_some_and(|of| Some(&of.deleted_after) < deletions.get(id))
         });
         let starts = marked.iter().map(|id| (*id, candidates[id].start));
-        let starts = Starts::from_iter(starts.filter(|(id, start)| *start < deletions[id]));
+        let starts = Starts::from_iter(
+            starts.filter(|(id, start)| candidates[id].main.max(*start) < deletions[id]),
+        );
         let Some(last) = starts.keys().map(|id| deletions[id]).max() else {
             return Ok(Self { marked, ..Self::default() });
         };

@@ -31,9 +31,7 @@ pub(super) struct Progress {
     /// Its cursors on deleted streams. Each counts until it has advanced after the purge, which needed a
     /// skip.
     pub(super) last_cursors: Vec<LastCursor>,
-    /// The streams, live or deleted, whose cursors do not inherit the main one's position: they are before
-    /// it, in a snapshot, or have a lease.
-    pub(super) separate: BTreeSet<StreamId>,
+    pub(super) separate: Separate,
     /// Its lowest cursor. A stream without one must have lost nothing since.
     pub(super) lowest: Option<Version>,
     /// Where its main cursor belongs, if that is missing.
@@ -41,6 +39,21 @@ pub(super) struct Progress {
     /// See [`covering_positions`].
     pub(super) covered: Starts,
     pub(super) on_reset: OnReset,
+}
+
+/// The streams, live or deleted, on which a consumer's cursors do not inherit the main one's position.
+#[derive(Default)]
+pub(super) struct Separate {
+    /// Such a cursor is behind the main one, in a snapshot, or leased.
+    pub(super) own: BTreeSet<StreamId>,
+    /// Of a subscription that has listed the stream. One by prefix takes over those that it reads.
+    pub(super) listed: BTreeSet<StreamId>,
+}
+
+impl Separate {
+    pub(super) fn contains(&self, stream: &StreamId) -> bool {
+        self.own.contains(stream) || self.listed.contains(stream)
+    }
 }
 
 /// The stream that stands for `prefix`, or the warning for a subscription that cannot have it. That one goes
@@ -80,6 +93,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
     };
     let (mut last_cursors, mut separate) = last_cursors(cursors).await?;
     separate
+        .own
         .extend(stored.iter().filter(|(_, of)| is_own(of) && !of.tags.inherits).map(|(id, _)| *id));
     // Without the main cursor, its own are those of a first start that was interrupted.
     let live = stored.into_values().filter(|of| main.position.is_some() || !is_own(of));
@@ -118,7 +132,7 @@ pub(super) async fn progress(cursors: &Cursors, prefix: &str) -> Result<Progress
     let main = checkpoints.min().or(applied);
     last_cursors.retain(|cursor| applied <= Some(cursor.highest));
     let (lowest, on_reset) = (lowest.or(applied), cursors.on_reset);
-    Ok(Progress { applied, last_cursors, lowest, main, on_reset, ..Progress::default() })
+    Ok(Progress { applied, last_cursors, lowest, main, separate, on_reset, ..Progress::default() })
 }
 
 /// Drops the main cursor of each prefix of `streams` under which the consumer has no cursor left.
@@ -195,10 +209,8 @@ pub(super) fn lowest_applied(positions: impl IntoIterator<Item = Version>) -> Op
 }
 
 /// The consumer's cursors on deleted streams, whether or not they are purged, and the
-/// [separate](Progress::separate) ones among them.
-pub(super) async fn last_cursors(
-    cursors: &Cursors,
-) -> Result<(Vec<LastCursor>, BTreeSet<StreamId>)> {
+/// [`Separate`] ones among them.
+pub(super) async fn last_cursors(cursors: &Cursors) -> Result<(Vec<LastCursor>, Separate)> {
     let (session, name) = (&cursors.db.0.session, cursors.name());
     let (main, live) = (cursors.prefix_stream(), Arc::new(BTreeSet::from_iter(cursors.all())));
     let find = || async {
@@ -214,13 +226,16 @@ pub(super) async fn last_cursors(
         };
         let (_, (ledger, own)) = session.ledger_of(LedgerScope::consumer(name), read).await?;
         let catalog = last_cursors_catalog(session, &ledger).await?;
-        let remaining = catalog.remaining_cursors(&ledger).into_iter().map(|(_, cursor)| cursor);
-        let separate =
-            own.into_iter().filter(|(id, tags)| !tags.inherits && catalog.is_deleted(*id));
-        Ok((
-            remaining.chain(catalog.recorded_cursors(name)).collect(),
-            separate.map(|of| of.0).collect(),
-        ))
+        let remaining =
+            Vec::from_iter(catalog.remaining_cursors(&ledger).into_iter().map(|of| of.1));
+        let mut separate = Separate::default();
+        for stream in remaining.iter().map(|of| of.stream).filter(|_| main.is_some()) {
+            match own.get(&stream) {
+                Some(tags) => separate.own.extend((!tags.inherits).then_some(stream)),
+                None => separate.listed.extend([stream]),
+            }
+        }
+        Ok((remaining.into_iter().chain(catalog.recorded_cursors(name)).collect(), separate))
     };
     cursors.db.retrying(find).await
 }

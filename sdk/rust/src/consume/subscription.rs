@@ -222,7 +222,7 @@ impl Subscription {
     }
 
     /// Set if a subscription by prefix cannot retain new streams and dropped tables, or if a restore may have
-    /// lost all its tables. It is also logged through `tracing`.
+    /// lost a table under it. It is also logged through `tracing`.
     #[must_use]
     pub fn warning(&self) -> Option<&str> {
         self.warning.as_deref()

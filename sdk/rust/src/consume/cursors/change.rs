@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use client::internal::{Rollback, stores_of_deleted};
 use client::{Error, Transaction};
-use common::catalog::Kind;
 use common::internal::{
     ConsumerCursors, CursorTags, LedgerReplica, LedgerScope, Selector, SubscriptionId,
 };
@@ -21,8 +20,8 @@ use crate::consume::follower::Starts;
 use crate::consume::positions::{Positions, SnapshotCursor};
 use crate::{Code, Result, StreamId, Version, WallTime};
 
-/// Of the deleted streams, only tables take cursors. A purge drops the old one, and trims. Without its cursor
-/// on the snapshot, a consumer that was in that seems to have moved.
+/// Of the deleted streams, only tables and their snapshots take cursors. A purge drops the old ones, and
+/// trims. Without its cursor on the snapshot, a consumer that was in that seems to have moved.
 pub(in crate::consume) const AFTER_DELETION: [Code; 4] =
     [Code::UnknownStream, Code::UnknownCursor, Code::Trimmed, Code::CursorMoved];
 
@@ -198,13 +197,15 @@ impl Cursors {
                 self.db.look_up(streams.iter().copied().map(Selector::Deleted).collect()).await?;
             let mut deleted = streams.clone();
             deleted.retain(|id| Some(*id) != self.prefix_stream() && catalog.is_deleted(*id));
-            // A cursor that the purge keeps must go on moving, unless nothing else explains the error.
+            // A cursor that the purge keeps must go on moving.
             let stored = self.stored_of(&deleted).await?;
-            let is_gone = |id: &StreamId| {
-                stored[id].position.is_none() || catalog.deleted_kind(*id) != Some(Kind::Table)
+            let is_purged = |id: &StreamId| {
+                let is_moved = |at| self.own_writes().is_some_and(|own| own.is_foreign(*id, at));
+                !catalog.may_be_deleted_table(*id) || stored[id].checkpoint().is_none_or(is_moved)
             };
-            if deleted.iter().any(is_gone) {
-                deleted.retain(is_gone);
+            // A node of 0.4.0 takes no cursor on a deleted table either.
+            if error.code() != Code::UnknownStream || deleted.iter().any(is_purged) {
+                deleted.retain(is_purged);
             }
             if deleted.is_empty() {
                 return Err(error);

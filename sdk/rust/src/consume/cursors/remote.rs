@@ -121,10 +121,12 @@ impl Cursors {
         let catalog =
             self.db.look_up(others.iter().map(|(id, _)| Selector::Deleted(*id)).collect()).await?;
         for (stream, tags) in others.into_iter().filter(|(id, _)| catalog.is_deleted(*id)) {
-            let is_moved = self.on_deletion == OnDeletion::Continue
-                && !tags.inherits
-                && catalog.deleted_kind(stream) == Some(Kind::Table);
-            lock(if is_moved { &self.streams } else { &self.deleted }).insert(stream);
+            lock(&self.deleted).insert(stream);
+            let is_kept = !tags.inherits && catalog.may_be_deleted_table(stream);
+            if is_kept && self.on_deletion == OnDeletion::Continue {
+                lock(&self.streams).insert(stream);
+                lock(&self.due).insert(stream, Version::ZERO);
+            }
         }
         Ok(())
     }
