@@ -24,6 +24,7 @@ PAGE = Path("docs/src/benchmarks.md")
 def main() -> int:
     options = parse(sys.argv[1:])
     if options.list:
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         print(f"{'benchmark':20}minutes  {'needs':33}settings")
         for name, benchmark in BENCHMARKS.items():
             needs = ", ".join(benchmark.needs.split())
