@@ -343,9 +343,9 @@ impl<'a> Salvage<'a> {
 
     /// Whether it may lack keys whose records compaction has trimmed.
     fn may_lack_keys(&self, id: StreamId, stream: &Stream) -> bool {
-        // A stream that has lost its name may be this one's snapshot.
+        let is_incomplete = |store| !self.streams[&store].lost.is_empty();
         let is_damaged =
-            self.snapshots(id).map_or(!self.renamed.is_empty(), |of| !of.lost.is_empty());
+            self.catalog.may_have_lost_snapshot(id, !self.renamed.is_empty(), is_incomplete);
         self.catalog.kind(id) == Some(Kind::Plain) && is_damaged && self.lacks_start(id, stream)
     }
 

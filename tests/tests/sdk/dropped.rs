@@ -342,7 +342,9 @@ fn a_prefix_finishes_a_dropped_table_in_which_it_is_behind_its_position() {
                 read.extend(keys(&batch));
                 if is_remote {
                     drop(audit);
-                    let advance = json!({"prefix": "order-", "consumer": "audit", "version": batch.version.0});
+                    let version = batch.version.0;
+                    let advance =
+                        json!({"prefix": "order-", "consumer": "audit", "version": version});
                     assert_eq!(api::call(node, "advance-cursor", advance), json!({}));
                 } else {
                     audit.checkpoint(batch.version).await.unwrap();

@@ -104,6 +104,17 @@ impl Catalog {
         self.end_at_fork(stream, version).is_some_and(|kept| kept < end)
     }
 
+    /// Whether a stream's snapshot may be incomplete. If it has none, a stream that has lost its name may be
+    /// that snapshot.
+    pub fn may_have_lost_snapshot(
+        &self,
+        stream: StreamId,
+        has_lost_names: bool,
+        is_incomplete: impl Fn(StreamId) -> bool,
+    ) -> bool {
+        self.snapshot_stream(stream).map_or(has_lost_names, is_incomplete)
+    }
+
     pub(super) fn has_lost_rows(&self, fork: &Fork) -> bool {
         self.find_internal(&mark_name(fork, ROWS_SUFFIX)).is_some()
     }

@@ -1,8 +1,8 @@
 //! The tables that were dropped while a consumer was stopped, and whose records it still gets.
 //!
 //! For a subscription by prefix, the purge keeps their records until its position has passed them, and only
-//! its [separate](super::prefix::Separate) cursors. Any other consumer keeps its cursor, and lists the table. Both
-//! meet each deletion at its version, as they would have while running.
+//! its [`Separate`](super::prefix::Separate) cursors. Any other consumer keeps its cursor, and lists the
+//! table. Both meet each deletion at its version, as they would have while running.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -135,9 +135,8 @@ impl Survey {
                 let has_hole = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
                 has_hole.then(|| format!("its snapshot has the keys before offset {first}"))
             } else {
-                // A stream that has lost its name may be this one's snapshot.
                 let is_lost = first > 0
-                    && catalog.snapshot_stream(stream).map_or(has_nameless, is_incomplete);
+                    && catalog.may_have_lost_snapshot(stream, has_nameless, is_incomplete);
                 is_lost
                     .then(|| format!("lacks the keys before offset {first}, if it was compacted"))
             };
