@@ -386,15 +386,20 @@ fn the_snapshot_of_a_new_table_does_not_end_that_of_a_dropped_one() {
         for name in ["order-a", "other"] {
             let table = typed(&db, name).await;
             insert(&db, &[&table], 1).await;
+            insert(&db, &[&table], 2).await;
             node.cli(&["stream", "compact", name]);
             eventually("the trim", async || is_empty(node, table.stream().id()).await).await;
             tables.push(table);
         }
-        drop(db.subscribe_with("audit", &[], options()).await.unwrap());
+        let mut audit = db.subscribe_with("audit", &[], options()).await.unwrap();
+        let first = next_with_records(&mut audit).await.version;
+        audit.checkpoint(first).await.unwrap();
+        drop(audit);
         db.run(async |tx| tx.delete_table(&tables[0]).await).await.unwrap();
         let mut audit = db.subscribe_with("audit", &[tables[1].stream()], options()).await.unwrap();
-        for id in tables.iter().map(|of| of.stream().id()) {
-            assert_eq!(keys(&next_with_records(&mut audit).await), [(id, "[1]".into())]);
+        for (table, key) in tables.iter().zip(["[2]", "[1]"]) {
+            let expected = [(table.stream().id(), key.into())];
+            assert_eq!(keys(&next_with_records(&mut audit).await), expected);
         }
     });
 }

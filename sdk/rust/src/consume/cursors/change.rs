@@ -199,8 +199,10 @@ impl Cursors {
             deleted.retain(|id| Some(*id) != self.prefix_stream() && catalog.is_deleted(*id));
             // A cursor that the purge keeps must go on moving.
             let stored = self.stored_of(&deleted).await?;
+            // Before the subscription has opened its cursors, every position looks foreign.
+            let writes = self.own_writes().filter(|_| error.code() == Code::CursorMoved);
             let is_purged = |id: &StreamId| {
-                let is_moved = |at| self.own_writes().is_some_and(|own| own.is_foreign(*id, at));
+                let is_moved = |at| writes.is_some_and(|own| own.is_foreign(*id, at));
                 !catalog.may_be_deleted_table(*id) || stored[id].checkpoint().is_none_or(is_moved)
             };
             // A node of 0.4.0 takes no cursor on a deleted table either.
