@@ -35,7 +35,7 @@ impl Application {
                 let options = SubscribeOptions::new().lease_of_new_cursors(LEASE_MS, Expiry::Hold);
                 db.subscribe_with(&lister_of(table.stream().id()), &[table.stream()], options).await
             };
-            // Every other table is compacted first, so that its consumer starts in the snapshot.
+            // Only every second table gets its consumer now. The others can be trimmed before theirs starts.
             if drop_count % 2 == 1 && db.offsets(table.stream()).await?.end == Offset::ZERO {
                 list().await?;
             }
