@@ -222,7 +222,9 @@ impl LogServer {
         };
         let is_in_tail = has_in_tail(&self.log, &answer);
         if !is_in_tail {
-            answer.split_off(Room::of_answer(bytes_max));
+            // `bytes_max` protects the link. If it limited the reads too, scattered small blocks would never
+            // fill a response, and the requester would never ask for more.
+            answer.split_off(Room::of_answer(cx.knobs.pull_bytes_max));
         }
         assert!(
             answer.through >= copy.after && answer.blocks.iter().all(|(_, b)| b.version <= limit),

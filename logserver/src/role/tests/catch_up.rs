@@ -2,7 +2,7 @@
 
 use common::message::{
     CatchUp, CaughtUp, Confirmed, Copied, CopiedTrim, Copy, EpochPlan, FetchBlock, Lock, LogState,
-    Message, PulledBlock, PulledVersion, Recruit, Recruited, Serve,
+    Message, PulledBlock, PulledVersion, Recruit, Recruited, Serve, SizedCopy,
 };
 use common::{
     Code, Endpoint, Epoch, Mark, NodeId, Offset, Payload, Role, StreamId, Time, Version, WallTime,
@@ -499,6 +499,38 @@ fn a_whole_server_gives_its_share_and_no_more_than_is_committed_or_asked_for() {
     assert_eq!((answers[0].through, answers[0].blocks.len()), (Version(10), 2));
     rig.send(whole(), 2, Copy { whole: vec![NodeId(5)], ..copy });
     assert_eq!(rig.refusals()[0].code(), Code::Malformed);
+}
+
+#[test]
+fn scattered_small_blocks_fill_a_small_response() {
+    let mut rig = Rig::serving(7);
+    for version in 1..=12 {
+        rig.push(1, push(version - 1, version, &[(17, 1, 40)]));
+        rig.settle();
+    }
+    // Each block has a page of its own, and none is in the tail.
+    rig.crash();
+    rig.restart();
+    rig.knobs.pull_bytes_max = 64 << 10;
+    let copy = Copy {
+        round: 1,
+        node: NodeId(WHOLE),
+        whole: vec![NODE],
+        others: vec![NodeId(WHOLE)],
+        replication: 2,
+        seats: common::membership::SlotMap::new(),
+        wants_all_trims: false,
+        after: Version::ZERO,
+        through: Version(12),
+    };
+    let (bytes_max, block_bytes) = (1024, body(0, 1, 40).len() as u64 + 32);
+    rig.send(whole(), 2, SizedCopy::new(copy, bytes_max));
+    rig.settle();
+    let counts = rig.take_sent(|message| match message {
+        Message::Copied(copied) => Some(copied.blocks.len() as u64),
+        _ => None,
+    });
+    assert_eq!(counts, [(bytes_max / block_bytes).min(12)]);
 }
 
 #[test]
