@@ -150,17 +150,21 @@ impl Run {
         self.reconfigurations.streams.iter().find_map(|stream| {
             let ends = holders(&state, *stream).into_iter();
             let ends: Vec<_> = ends.map(|node| (node, self.next_offset(node, *stream))).collect();
-            let agree = ends.iter().all(|(_, end)| end.is_some() && *end == ends[0].1);
+            let agree = ends.iter().all(|(_, end)| end.is_ok() && *end == ends[0].1);
             (!agree).then(|| format!("{stream} ends at {ends:?}"))
         })
     }
 
-    fn next_offset(&self, node: NodeId, stream: StreamId) -> Option<Offset> {
-        let RunProcess::Node(process, _) = self.world.process(node)? else { return None };
+    /// Fails with what the log server has responded instead.
+    fn next_offset(&self, node: NodeId, stream: StreamId) -> Result<Offset, String> {
+        let Some(RunProcess::Node(process, _)) = self.world.process(node) else {
+            return Err("down".to_owned());
+        };
         let describe = Describe { request: RequestId(1), streams: vec![stream] };
-        match process.ask_log_server(OPERATOR.endpoint(Role::Client), describe.into())? {
-            Message::Described(described) => Some(described.streams.first()?.next_offset),
-            _ => None,
+        // A node gets a client's checks, but does not wait for a deferred announcement as a client does.
+        match process.ask_log_server(OPERATOR.endpoint(Role::Node), describe.into()) {
+            Some(Message::Described(described)) => Ok(described.streams[0].next_offset),
+            other => Err(format!("{other:?}")),
         }
     }
 
