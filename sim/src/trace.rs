@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 use crate::clock::Moment;
 use common::disk::{DiskCompletion, DiskOp, DiskOutput, DiskRequest};
 
-/// A running 128-bit hash and, on demand, the last lines of text.
+/// A running 128-bit hash and, on demand, the first and the last lines of text.
 #[derive(Clone, Debug)]
 pub struct Trace {
     state: [u64; 2],
@@ -75,7 +75,9 @@ impl Trace {
     pub fn line(&mut self, at: Moment, line: impl FnOnce() -> String) {
         if let Some(text) = &mut self.text {
             if text.len() >= LINES_MAX {
-                text.drain(..LINES_MAX / 2);
+                // What stalls a run is usually among its first lines, and the failure among its last.
+                let gap = ["   ... lines left out".to_owned()];
+                text.splice(LINES_MAX / 2..LINES_MAX * 3 / 4, gap);
             }
             let (seconds, micros) = (at.0 / 1_000_000_000, at.0 / 1000 % 1_000_000);
             text.push(format!("{seconds:4}.{micros:06} {}", line()));
@@ -168,5 +170,16 @@ mod tests {
         let mut trace = Trace::new(true);
         trace.line(Moment(1_500_000), || "x".to_owned());
         assert_eq!(trace.lines(), ["   0.001500 x"]);
+    }
+
+    #[test]
+    fn a_long_text_keeps_both_ends() {
+        let mut trace = Trace::new(true);
+        (0..2 * LINES_MAX).for_each(|number| trace.line(Moment::ZERO, || number.to_string()));
+        let lines = trace.lines();
+        assert!(lines.len() <= LINES_MAX);
+        assert_eq!(lines[0], "   0.000000 0");
+        assert_eq!(lines[lines.len() - 1], format!("   0.000000 {}", 2 * LINES_MAX - 1));
+        assert_eq!(lines.iter().filter(|line| line.contains("left out")).count(), 1);
     }
 }
