@@ -216,6 +216,10 @@ impl NodeProcess {
         node::Readiness::default().status(&self.node, Time(u64::MAX), &self.knobs)
     }
 
+    pub(crate) fn serving_epoch(&self) -> Option<Epoch> {
+        self.node.serving_epoch()
+    }
+
     pub(crate) fn setting(&self, setting: Setting) -> Option<u64> {
         identity(&self.node)?.settings_in_force().value(setting)
     }

@@ -11,6 +11,7 @@ mod archive_mode;
 mod async_clients;
 mod audit;
 mod bad_disks;
+mod end;
 pub(crate) mod harness;
 mod judge;
 #[cfg(feature = "kafka")]
@@ -136,7 +137,7 @@ pub struct Outcome {
     pub struck: BTreeMap<&'static str, u64>,
     /// How many operations each client began.
     pub operations: BTreeMap<u64, u64>,
-    /// The last lines of the trace, when they were wanted.
+    /// The first and the last lines of the trace, when they were wanted.
     pub text: Vec<String>,
 }
 
@@ -387,43 +388,6 @@ impl Run {
         self.through_end()
     }
 
-    fn through_end(&mut self) -> Result<(), Violation> {
-        self.return_last_replica();
-        self.work_during_change()?;
-        self.world.say(|| "end".to_owned());
-        self.shared.borrow_mut().is_stopping = true;
-        self.until("open calls", LIVENESS_MS, |run| {
-            run.shared.borrow().open_calls.values().all(|open| *open == 0)
-        })?;
-        self.until_reconfigured()?;
-        // Everybody is back and well: the log is whole on as many log servers as it should be, or as there
-        // are nodes for.
-        self.until("absent log servers", LIVENESS_MS, |run| {
-            let last = run.world.register_state().generations.pop();
-            let absent = last.map_or_else(Vec::new, |last| last.absent);
-            let is_given_up = |node: &NodeId| {
-                run.world.lost() == Some(*node) && !faults::can_replace(&run.world, *node)
-            };
-            absent.iter().all(is_given_up)
-        })?;
-        self.raise_slow_scrubs();
-        if self.has_bad_disks() {
-            self.until_disks_are_repaired()?;
-        }
-        // The scrub reads every log, and corrupt blocks are repaired from intact replicas.
-        let repaired = self.until("mends", LIVENESS_MS, |run| run.unrepaired().is_none());
-        repaired.map_err(|violation| match self.unrepaired() {
-            Some(detail) => Violation { rule: "O7.rotten", detail },
-            None => violation,
-        })?;
-        let acknowledged = self.oracles.acknowledged();
-        self.shared.borrow_mut().want = acknowledged;
-        self.until("consumers", LIVENESS_MS, |run| run.shared.borrow().consumed() >= acknowledged)?;
-        self.until_replicas_agree()?;
-        self.verify_audit()?;
-        self.oracles.finish()
-    }
-
     /// Goes on until something holds; a violation when it never does.
     fn until(
         &mut self,
@@ -552,21 +516,6 @@ impl Run {
             Later::Unlimit(node) => self.world.unlimit_disk(node),
             Later::Ask(node, what) => self.ask(node, what, 0),
             Later::Join => self.join(0),
-        }
-    }
-
-    /// A recovery may leave out a stream's other replicas just as a node that it has recruited is lost. The
-    /// cluster must then wait for that node, and continue without a loss once it is back.
-    fn return_last_replica(&mut self) {
-        let mut state = self.world.register_state();
-        let Some((lost, last)) = self.world.lost().zip(state.generations.pop()) else { return };
-        let missing = last.absent.iter().copied().chain([lost]);
-        if last.log_servers.contains(&lost)
-            && !last.absent.is_empty()
-            && state.membership.seats.domain_count(missing) >= usize::from(last.replication)
-        {
-            self.count("last_replica_returned");
-            self.world.return_lost();
         }
     }
 
