@@ -80,8 +80,9 @@ impl Plan {
                 plan.lose(stream, history.name, &format!("ends at {through}"));
             }
             let mut trim = history.trim_at(through);
-            let floor = if trim.noted_at > through { Version::ZERO } else { trim.through };
+            let mut floor = trim.through;
             if trim.noted_at > through {
+                floor = Version::ZERO;
                 // Lookups of ids then report an unknown outcome, and the audit's verifier a trim.
                 trim = Trim { through: trim.through.min(through), noted_at: through, ..trim };
                 if history.matters(stream) {

@@ -73,7 +73,7 @@ impl Survey {
                 plan.losses.remove(stream);
             }
         }
-        self.report_snapshots(plan, &covered, &mut losses);
+        self.apply_snapshots(plan, &covered, &mut losses);
         for (stream, name) in self.catalog.catalog.all_streams() {
             losses
                 .get(&stream)
@@ -112,8 +112,9 @@ impl Survey {
         covered
     }
 
-    /// Says of each trimmed stream whether a snapshot makes up for its losses, or is lost itself.
-    fn report_snapshots(
+    /// Gives each `covered` stream the floor at which its snapshot is read, and reports the snapshots that make
+    /// up for a loss, or are lost themselves.
+    fn apply_snapshots(
         &self,
         plan: &mut Plan,
         covered: &BTreeSet<StreamId>,
@@ -179,7 +180,7 @@ impl Intact {
         if lost_count > 0 && stream.is_system() && !is_expiring(stream) {
             extent.is_renumbered = true;
             extent.end = Some(Position { offset: Offset(end.offset.0 - lost_count), ..end });
-            losses.push(format!("lacks {lost_count} records"));
+            losses.push(format!("lacks {lost_count} of its records"));
         } else if lost_count > 0 {
             extent.trim = trim;
             losses.push(format!(
