@@ -24,6 +24,7 @@ use super::{SourceArgs, restore_archive, warn_of_incomplete, with_costs, with_ex
 use crate::cli::connect::block_on;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Output;
+use crate::cli::text::counted;
 
 /// The backup or archive to restore, and the new data directory.
 #[derive(Args, Debug)]
@@ -125,9 +126,9 @@ async fn restore_backup(
         })),
     });
     let directory = args.dir.display();
-    let mut text = format!(
-        "restored {version} of backup {backup} to {directory}: {records} records, {bytes} bytes"
-    );
+    let records = counted(*records, "record");
+    let mut text =
+        format!("restored {version} of backup {backup} to {directory}: {records}, {bytes} bytes");
     let losses =
         source.plan().losses.iter().map(|(stream, loss)| (*stream, &loss.name, &loss.detail));
     add_losses(&mut json, &mut text, &damage, losses);
@@ -145,10 +146,8 @@ pub(super) fn add_losses<'a>(
         .clone()
         .map(|(stream, name, detail)| json!({"stream": stream.0, "name": name, "detail": detail}));
     if let Some(first) = damage.first() {
-        tracing::warn!(
-            "the restore lacks the records of {} lost objects; the first is {first}",
-            damage.len()
-        );
+        let objects = counted(damage.len() as u64, "lost object");
+        tracing::warn!("the restore lacks the records of {objects}; the first is {first}");
     }
     json["lost"] = lost.collect();
     json["damage"] = damage.iter().map(ToString::to_string).collect();

@@ -19,6 +19,7 @@ use super::restore::{RestoreArgs, add_losses};
 use crate::cli::exit::Failure;
 use crate::cli::output::Output;
 use crate::cli::serve::stop_signal;
+use crate::cli::text::counted;
 
 /// The source as an archive, unless it has none, or its backup at `backed_up` is newer or was asked for.
 pub(super) async fn open_if_preferred(
@@ -152,8 +153,9 @@ fn report(args: &RestoreArgs, restore: &Restore, bytes: u64) -> (Value, String) 
         );
     }
     let directory = args.dir.display();
+    let records = counted(records, "record");
     let mut text =
-        format!("restored {version} to {directory}: {records} records, {bytes} bytes downloaded");
+        format!("restored {version} to {directory}: {records}, {bytes} bytes downloaded");
     let losses = restore.lost.iter().map(|(stream, name)| (*stream, name, &losses[stream]));
     add_losses(&mut json, &mut text, damage, losses);
     if args.to_version.is_none() && archived > version {
