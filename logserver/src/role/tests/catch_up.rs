@@ -510,8 +510,7 @@ fn scattered_small_blocks_fill_a_small_response() {
     }
     // Each block has a page of its own, and none is in the tail.
     rig.crash();
-    rig.restart();
-    rig.knobs.pull_bytes_max = 64 << 10;
+    rig.settle();
     let copy = Copy {
         round: 1,
         node: NodeId(WHOLE),
@@ -523,14 +522,17 @@ fn scattered_small_blocks_fill_a_small_response() {
         after: Version::ZERO,
         through: Version(12),
     };
-    let (bytes_max, block_bytes) = (1024, body(0, 1, 40).len() as u64 + 32);
-    rig.send(whole(), 2, SizedCopy::new(copy, bytes_max));
-    rig.settle();
-    let counts = rig.take_sent(|message| match message {
-        Message::Copied(copied) => Some(copied.blocks.len() as u64),
-        _ => None,
-    });
-    assert_eq!(counts, [(bytes_max / block_bytes).min(12)]);
+    // Nine blocks fit the response, and the source's own limit decides how many it reads.
+    for (pull_bytes_max, count) in [(64 << 10, 9), (1 << 10, 1)] {
+        rig.knobs.pull_bytes_max = pull_bytes_max;
+        rig.send(whole(), 2, SizedCopy::new(copy.clone(), 1 << 10));
+        rig.settle();
+        let counts = rig.take_sent(|message| match message {
+            Message::Copied(copied) => Some(copied.blocks.len()),
+            _ => None,
+        });
+        assert_eq!(counts, [count]);
+    }
 }
 
 #[test]
