@@ -43,8 +43,11 @@ pub struct PartitionLag {
     pub offset: i64,
     /// The high watermark.
     pub end_offset: u64,
-    /// Their difference, or zero.
+    /// The offsets that the group has yet to read.
     pub lag: u64,
+    /// Whether the partition is a table that was replaced or restored, so that the group must start over.
+    #[serde(rename = "refused")]
+    pub is_refused: bool,
 }
 
 /// Follows the groups' committed offsets. Needs no running gateway, and commits nothing.
@@ -139,22 +142,35 @@ async fn report(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<GroupReport>, Failure> {
     store.refresh().await?;
+    let names = Vec::from_iter(store.state().groups.keys().filter(|name| is_wanted(name)).cloned());
+    let successors = store.successors(&Vec::from_iter(names.iter().map(String::as_str))).await?;
     let streams = |state: &State| -> Vec<_> {
-        let names = state.groups.keys().filter(|name| is_wanted(name));
-        names.flat_map(|name| state.offsets_of(name)).map(|(stream, _)| stream).collect()
+        names
+            .iter()
+            .flat_map(|name| state.committed_offsets(name, &successors).into_keys())
+            .collect()
     };
     let streams = streams(&store.state());
     let round = ranges.of_streams(streams).await?;
     let state = store.state();
     let groups = state.groups.iter().filter(|(name, _)| is_wanted(name)).map(|(name, group)| {
-        let lags = state.offsets_of(name).filter_map(|(stream, stored)| {
+        let committed = state.committed_offsets(name, &successors);
+        let lags = committed.into_iter().filter_map(|(stream, committed)| {
             let (topic, partition) = state.partition_of(stream)?;
-            let (offset, range) =
-                (state.resume_offset(stream, stored), round.get(&stream)?.as_ref().ok()?);
-            let end_offset = range.offsets.position(range.end) as u64;
-            let lag =
-                range.end.0.saturating_sub(range.offsets.locate(offset).unwrap_or_default().0);
-            Some(PartitionLag { topic: topic.to_owned(), partition, offset, end_offset, lag })
+            let range = round.get(&stream)?.as_ref().ok()?;
+            let (offset, is_refused) = (committed.offset, committed.is_refused());
+            let next = match is_refused {
+                true => range.start,
+                false => range.offsets.locate(offset).unwrap_or_default(),
+            };
+            Some(PartitionLag {
+                topic: topic.to_owned(),
+                partition,
+                offset,
+                end_offset: range.offsets.position(range.end) as u64,
+                lag: range.end.0.saturating_sub(next.0),
+                is_refused,
+            })
         });
         let mut partitions: Vec<_> = lags.collect();
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));

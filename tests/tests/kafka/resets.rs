@@ -132,12 +132,15 @@ fn no_offset_of_a_replaced_table_is_valid_in_the_new_one() {
             let mut of_group =
                 Consumer { position: committed_offset(&mut wire), ..Consumer::default() };
             assert_eq!(of_group.read(&mut wire), refused);
+            // The truncate and three rows.
+            assert_eq!(group_lag(&node), (4, true));
         }
         let mut consumer = Consumer::default();
         assert_eq!(consumer.read(&mut wire).unwrap(), [key, "x", "y"]);
         assert!(consumer.position < 1 << 53);
         wait_until(|| wire.commit_offset("t", consumer.position) == 0);
         assert_eq!(committed_offset(&mut wire), consumer.position);
+        assert_eq!(group_lag(&node), (0, false));
         earlier.push(consumer);
         node.cli(&["stream", "delete", "t", "--force"]);
         node.cli(&["table", "create", "t"]);
@@ -208,4 +211,10 @@ fn reload(node: &Node, keys: &[&str]) {
         });
         reload.await.unwrap();
     });
+}
+
+/// Of the only group in its only partition, and whether it is refused there.
+pub(crate) fn group_lag(node: &Node) -> (u64, bool) {
+    let group = node.cli(&["kafka", "groups"]).one_json();
+    (group["lag"].as_u64().unwrap(), group["partitions"][0]["refused"].as_bool().unwrap())
 }

@@ -14,7 +14,7 @@ use crate::Gateway;
 use crate::error::{Failure, Kafka, Result};
 use crate::offset_map::{OffsetMap, table_shift};
 use crate::state::rows::OffsetRow;
-use crate::state::{State, Stored};
+use crate::state::{State, Store, Stored};
 
 /// What a group resumes at, in place of a lost offset or one from before a reset. It is never fetched or
 /// stored, so a consumer that was given it skips no record once the restore is accepted.
@@ -104,7 +104,9 @@ impl Gateway {
             let _retried = self.store.within_timeout(create).await;
         }
     }
+}
 
+impl Store {
     /// The names of the deleted tables among these streams.
     pub(crate) async fn deleted_tables(
         &self,
@@ -114,7 +116,7 @@ impl Gateway {
             return Ok(BTreeMap::new());
         }
         let selectors = streams.iter().copied().map(Selector::Deleted).collect();
-        let catalog = self.store.within_timeout(self.session.look_up(selectors)).await?;
+        let catalog = self.within_timeout(self.session.look_up(selectors)).await?;
         let tables =
             streams.into_iter().filter(|id| catalog.deleted_kind(*id) == Some(Kind::Table));
         Ok(tables.filter_map(|id| Some((id, catalog.deleted_name(id)?.to_owned()))).collect())
@@ -127,9 +129,9 @@ impl Gateway {
             let streams = groups.iter().flat_map(|group| state.offsets_of(group));
             streams.map(|(stream, _)| stream).filter(|id| !state.catalog.contains(*id)).collect()
         };
-        let deleted = deleted(&self.store.state());
+        let deleted = deleted(&self.state());
         let names = self.deleted_tables(deleted).await?;
-        let catalog = &self.store.state().catalog;
+        let catalog = &self.state().catalog;
         let all = names.into_iter().filter_map(|(old, name)| Some((old, catalog.find(&name)?)));
         Ok(all.filter(|(_, new)| table_shift(catalog, *new).is_some()).collect())
     }

@@ -2,6 +2,7 @@
 //! Kafka Connect's protocol works too. [`consumer`] has the protocol of KIP-848.
 
 mod admin;
+mod committed;
 mod configs;
 mod consumer;
 mod coordinator;

@@ -13,12 +13,12 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
+use super::committed::Committed;
 use super::membership::Outcome;
 use crate::authorize::{Guard, Permission};
 use crate::error::{Close, Kafka, loading_status};
 use crate::fetch::{Epochs, REFUSED_OFFSET};
-use crate::state::rows::OffsetRow;
-use crate::state::{State, Stored};
+use crate::state::State;
 use crate::wire::string;
 use crate::{Gateway, message};
 
@@ -33,21 +33,24 @@ impl Gateway {
         let names = Vec::from_iter(names.map(|name| name.as_str()));
         let successors = async {
             self.store.refresh().await?;
-            self.successors(&names).await
+            self.store.successors(&names).await
         };
-        let (successors, state) = (successors.await, self.store.state());
+        let (successors, looked_up) = match successors.await {
+            Ok(successors) => (successors, Ok(())),
+            Err(failure) => (BTreeMap::new(), Err(failure)),
+        };
+        let state = self.store.state();
         let requires_stable = request.require_stable && !self.has_bug(GatewayBug::UnstableOffset);
         let fetch = |group: OffsetFetchRequestGroup| {
-            let looked_up = successors.as_ref().map_err(Clone::clone);
-            let checked = looked_up.and_then(|_| Ok(check_member(&state, &group)?));
+            let checked = looked_up.clone().and_then(|()| Ok(check_member(&state, &group)?));
             let error_code = guard
                 .denial(Permission::DescribeGroup(&group.group_id))
                 .unwrap_or(loading_status(&checked));
             // Version 1 has an error code only for each partition.
             let has_topics = error_code == 0 || (version < 8 && group.topics.is_some());
             let topics = if has_topics {
-                let stored = stored_offsets(&state, &group.group_id, successors.iter().flatten());
-                offsets(&state, guard, (&group, &stored), requires_stable, error_code)
+                let committed = state.committed_offsets(&group.group_id, &successors);
+                offsets(&state, guard, (&group, &committed), requires_stable, error_code)
             } else {
                 Vec::new()
             };
@@ -82,26 +85,10 @@ fn check_member(state: &State, request: &OffsetFetchRequestGroup) -> Outcome<()>
     Err(Kafka::StaleMemberEpoch)
 }
 
-/// By the stream that they count for, each with the one that it was committed on.
-type StoredOffsets<'a> = BTreeMap<StreamId, (StreamId, &'a Stored<OffsetRow>)>;
-
-/// `successors` are in the order of their deleted tables, so the newest offset counts.
-fn stored_offsets<'a, 'b>(
-    state: &'a State,
-    group: &str,
-    successors: impl Iterator<Item = (&'b StreamId, &'b StreamId)>,
-) -> StoredOffsets<'a> {
-    let own = StoredOffsets::from_iter(state.offsets_of(group).map(|of| (of.0, of)));
-    let mut all =
-        StoredOffsets::from_iter(successors.filter_map(|(old, new)| Some((*new, *own.get(old)?))));
-    all.extend(own);
-    all
-}
-
 fn offsets(
     state: &State,
     guard: &Guard,
-    (request, offsets): (&OffsetFetchRequestGroup, &StoredOffsets<'_>),
+    (request, offsets): (&OffsetFetchRequestGroup, &BTreeMap<StreamId, Committed<'_>>),
     requires_stable: bool,
     group_code: i16,
 ) -> Vec<OffsetFetchResponseTopics> {
@@ -117,7 +104,7 @@ fn offsets(
         if unstable.contains(&stream.0) {
             return Err(Kafka::UnstableOffsetCommit.code());
         }
-        let Some(&(committed_on, stored)) = offsets.get(&stream) else {
+        let Some(committed) = offsets.get(&stream) else {
             let refused =
                 message!(Fetched { committed_offset: REFUSED_OFFSET, committed_leader_epoch: -1 });
             return state
@@ -125,15 +112,14 @@ fn offsets(
                 .then_some(refused)
                 .ok_or(0);
         };
-        let is_refused = committed_on != stream || state.is_restored(stream, stored);
         // A consumer would wait forever for a higher epoch, which was copied from another cluster. With the
         // epoch of a refused offset, it would move to a valid one by itself.
-        let epoch = Some(stored.row.leader_epoch).filter(|of| *of <= current_epoch && !is_refused);
-        let offset = if is_refused { REFUSED_OFFSET } else { state.resume_offset(stream, stored) };
+        let epoch = Some(committed.row.leader_epoch)
+            .filter(|of| *of <= current_epoch && !committed.is_refused());
         Ok(message!(Fetched {
-            committed_offset: offset,
+            committed_offset: committed.offset,
             committed_leader_epoch: epoch.unwrap_or(-1),
-            metadata: StrBytes::from_utf8(stored.row.metadata.clone()).ok()
+            metadata: StrBytes::from_utf8(committed.row.metadata.clone()).ok()
         }))
     };
     let wanted: Vec<(TopicName, Vec<i32>)> = match &request.topics {

@@ -117,7 +117,7 @@ impl Gateway {
         let name = request.group_id.to_string();
         let successors = async {
             self.store.refresh().await?;
-            self.successors(&[&name]).await
+            self.store.successors(&[&name]).await
         };
         let successors = successors.await;
         let deleted = self.store.transact(|state, changes| {

@@ -42,7 +42,7 @@ impl Gateway {
             self.note_table_reader().await;
         }
         deleted.retain(|stream| !self.store.state().catalog.contains(*stream));
-        let tables = self.deleted_tables(deleted.clone()).await?;
+        let tables = self.store.deleted_tables(deleted.clone()).await?;
         let expired = ages.older_than(GROUP_RETENTION);
         self.delete_rows(
             |state| &state.offsets,

@@ -85,7 +85,10 @@ fn describe(group: &GroupReport) -> String {
     let name = escape::bytes(group.group.as_bytes());
     let mut text =
         format!("{name}: {}, {} members, lag {}", group.state, group.members, group.lag());
-    for PartitionLag { topic, partition, offset, end_offset, lag, .. } in &group.partitions {
+    for PartitionLag { topic, partition, offset, end_offset, lag, is_refused, .. } in
+        &group.partitions
+    {
+        let offset = if *is_refused { "refused".to_owned() } else { offset.to_string() };
         text += &format!("\n  {topic} [{partition}]  offset {offset}  end {end_offset}  lag {lag}");
     }
     text

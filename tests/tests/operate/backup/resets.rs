@@ -6,7 +6,7 @@ use millrace_client::{Code, Config, Database, Start, Stream};
 use tests::{Node, run, wait_until};
 
 use super::{Scratch, assert_refused};
-use crate::kafka::resets::{Consumer, committed_offset};
+use crate::kafka::resets::{Consumer, committed_offset, group_lag};
 use crate::kafka::wire::Wire;
 use crate::sdk::resets::{Replica, options};
 
@@ -302,12 +302,14 @@ fn a_kafka_consumer_of_a_table_is_refused_until_it_starts_over_or_the_restore_is
         node.cli(&["table", "put", "t", key, "v"]);
     }
     assert_eq!(Consumer::default().read(&mut wire).unwrap(), ["a", "b", "c", "d"]);
+    assert_eq!(group_lag(&node), (4, true));
 
     // What the group was given can be neither stored nor fetched, or it would skip the restored records.
     node.cli(&["cluster", "accept-restore"]);
     assert_eq!(wire.commit_offset("t", of_group.position), Kafka::PolicyViolation.code());
     assert_eq!(of_group.read(&mut wire), Err(Kafka::PolicyViolation.code()));
     assert_eq!(committed_offset(&mut wire), 2);
+    assert_eq!(group_lag(&node), (2, false));
     assert_eq!(consumer.read(&mut wire).unwrap(), ["b", "c", "d", "lost"]);
 }
 
