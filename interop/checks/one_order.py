@@ -1,9 +1,9 @@
 """List appends through SQL, the API and the Python SDK are strictly serializable under faults and DDL.
 
 Three nodes and two SQL frontends are killed and paused. Every interface must commit after each fault, and
-during those that the cluster tolerates. A backup under load must restore one point of that order, and the
-clients then go on from there. The long form has more faults, runs interop/oracles/operations.py between them,
-and must also find each injected bug.
+during those that the cluster tolerates. A restore and a salvage must each go back to one point of that order,
+and the clients then go on from there. The long form has more faults, runs interop/oracles/operations.py
+between them, and must also find each injected bug.
 """
 
 import argparse

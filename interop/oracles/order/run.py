@@ -1,4 +1,4 @@
-"""One run: a cluster, the workload under each fault and after a restore, and the verdict."""
+"""One run: a cluster, the workload under each fault, after a restore and a salvage, and the verdict."""
 
 from collections import Counter
 from functools import partial
@@ -8,13 +8,14 @@ from types import MethodType
 from interop.harness import HANG_SECONDS, Context, Failure, expect
 from interop.millrace import Millrace
 from interop.oracles.bugs import OrderBug, WrongResult
+from interop.oracles.losses import prepare_restore, prepare_salvage
 from interop.oracles.operations import OPERATIONS, Operator, node_options
-from interop.oracles.order.backup import Backup
 from interop.oracles.order.checker import find_anomalies
 from interop.oracles.order.clients import READER, TIMEOUT_SECONDS, connect_all
 from interop.oracles.order.ddl import schema_changes
 from interop.oracles.order.faults import Nemesis
 from interop.oracles.order.history import Lists, Outcome, Transaction
+from interop.oracles.order.recovery_point import RecoveryPoint
 from interop.oracles.order.tables import COLUMNS, TABLES, read_all
 from interop.oracles.order.workload import ACTIVE_KEYS, Workload
 from interop.oracles.sdk import Sdk
@@ -41,8 +42,7 @@ def run(parent: Context, bug: OrderBug | None) -> str:
         sdks = [Sdk(context, cluster, TIMEOUT_SECONDS, caches_tables=each) for each in (True, False)]
         clients = connect_all(cluster, frontends, sdks, bug)
         workload = Workload(context, clients, frontends, schema_changes(), seed)
-        history = new_history(context, "history.txt")
-        workload.start(history)
+        workload.start(new_history(context, "history.txt"))
 
         nemesis = Nemesis(cluster, frontends, Random(seed), partial(workload.wait_for_commits, commits_min))
         operator = Operator(cluster, [admin, *sdks, *frontends])
@@ -56,27 +56,43 @@ def run(parent: Context, bug: OrderBug | None) -> str:
                 workload.wait_for_commits(commits_min)
             except Failure as failure:
                 raise Failure(f"{fault.__name__}: {failure}") from None
-        backup = Backup(context, cluster)
-        workload.wait_for_commits(commits_min)
-        workload.finish()
-        final = read_all(admin.database)
-        expect_strictly_serializable(history, final)
+        point = RecoveryPoint("restore", cluster, prepare_restore)
+        final = finish(workload, admin, commits_min)
         summary = summarize(workload, f"{len(faults) - len(operations)} faults, {len(operations)} operations")
 
-        # The clients keep their caches and positions, and use the keys that have lost elements.
-        cluster.restore(backup.path)
-        restored = read_all(admin.database)
-        expect(restored != final, "the restore has lost nothing")
-        expect_strictly_serializable([*history, backup.as_reader(final, restored)], final)
-        history = new_history(context, "restored-history.txt")
-        history.append(backup.as_writer(restored))
-        changed = {key for key in final if restored.get(key) != final[key]}
-        workload.start(history, max(key.id for key in changed) - ACTIVE_KEYS + 1)
-        workload.wait_for_commits(commits_min)
-        workload.wait_for_use(changed, [*workload.interfaces, READER])
-        workload.finish()
-        expect_strictly_serializable(history, read_all(admin.database))
-    return f"{summary}; {workload.commits(first=1).total():,} with appends after a restore"
+        go_back(context, workload, admin, point, final)
+        # A trim would outlast the salvage, and leave a table that it reports as unreadable.
+        cluster.options.append("--retention-seconds=0")
+        point = RecoveryPoint("salvage", cluster, prepare_salvage)
+        final = finish(workload, admin, commits_min)
+        restored_count = workload.commits(first=1).total()
+
+        go_back(context, workload, admin, point, final)
+        finish(workload, admin, commits_min)
+        salvaged_count = workload.commits(first=1).total()
+    return f"{summary}; {restored_count:,} with appends after a restore, {salvaged_count:,} after a salvage"
+
+
+def finish(workload: Workload, admin: Sdk, commits_min: int) -> Lists:
+    """Checks the history after some more commits, and returns the final lists."""
+    workload.wait_for_commits(commits_min)
+    workload.finish()
+    final = read_all(admin.database)
+    expect_strictly_serializable(workload.history, final)
+    return final
+
+
+def go_back(context: Context, workload: Workload, admin: Sdk, point: RecoveryPoint, final: Lists) -> None:
+    """The clients keep their caches and positions, and go on with the keys that have lost elements."""
+    point.roll_back()
+    recovered = read_all(admin.database)
+    expect(recovered != final, f"the {point.name} has lost nothing")
+    expect_strictly_serializable([*workload.history, point.as_reader(final, recovered)], final)
+    history = new_history(context, f"history-after-{point.name}.txt")
+    history.append(point.as_writer(recovered))
+    changed = {key for key in final if recovered.get(key) != final[key]}
+    workload.start(history, max(key.id for key in changed) - ACTIVE_KEYS + 1)
+    workload.wait_for_use(changed, [*workload.interfaces, READER])
 
 
 def summarize(workload: Workload, events: str) -> str:

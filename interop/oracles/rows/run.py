@@ -1,13 +1,12 @@
 """Runs the trials of each seed side by side on one cluster, with the events that affect them all."""
 
 from collections import Counter
-from collections.abc import Callable
 from copy import deepcopy
 from random import Random
 
 from interop.harness import Context, Failure
-from interop.harness import run as run_program
 from interop.oracles.bugs import RowsBug
+from interop.oracles.losses import RollBack, prepare_restore, prepare_salvage
 from interop.oracles.operations import OPERATIONS, Operation, node_options
 from interop.oracles.rows.events import EVENTS, Event, events_of
 from interop.oracles.rows.interfaces import Interfaces
@@ -64,8 +63,8 @@ def run_seed(via: Interfaces, seed: int, is_long: bool, operations: list[Operati
     concurrently(trials, lambda trial: trial.run(events[trial][1::2]))
     # Last, because a restore leaves one node. A captured table would need a new snapshot.
     uncaptured = [trial for trial in trials if not trial.subject.is_captured]
-    restore(via, uncaptured)
-    salvage(via, uncaptured)
+    lose_writes(via, uncaptured, "restore", prepare_restore(via.cluster))
+    lose_writes(via, uncaptured, "salvage", prepare_salvage(via.cluster))
     return trials
 
 
@@ -94,31 +93,7 @@ def operate(via: Interfaces, trials: list[Trial], operation: Operation) -> None:
     concurrently(trials, lambda trial: trial.step(operation.__name__))
 
 
-def restore(via: Interfaces, trials: list[Trial]) -> None:
-    backup = via.context.directory / "backup"
-    via.cluster.cli("backup", backup)
-    lose_writes(via, trials, "restore", lambda: via.cluster.restore(backup))
-
-
-def salvage(via: Interfaces, trials: list[Trial]) -> None:
-    """The only node loses the segments that it has begun since a restart."""
-    cluster = via.cluster
-    ((node, data),) = cluster.data.items()
-    cluster.kill(node)
-    kept = set(data.glob("log/segment-*"))
-    cluster.restart(node)
-
-    def damage_and_salvage() -> None:
-        cluster.kill(node)
-        for segment in set(data.glob("log/segment-*")) - kept:
-            segment.unlink()
-        run_program(cluster.binary, "cluster", "recover", "--dir", data, "--accept-loss")
-        cluster.restart(node)
-
-    lose_writes(via, trials, "salvage", damage_and_salvage)
-
-
-def lose_writes(via: Interfaces, trials: list[Trial], name: str, lose: Callable[[], None]) -> None:
+def lose_writes(via: Interfaces, trials: list[Trial], name: str, lose: RollBack) -> None:
     """`lose` takes back the writes from now on, which every reader and cache has seen."""
     models = {trial.subject: deepcopy(trial.subject.model) for trial in trials}
     for trial in trials:
