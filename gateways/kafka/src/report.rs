@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::fetch::Ranges;
+use crate::groups::Committed;
 use crate::offset_map::OffsetMap;
 use crate::state::{CatalogSource, READ_TIMEOUT, State, Store};
 use crate::{Gateway, Runtime};
@@ -155,23 +156,23 @@ async fn report(
     let state = store.state();
     let groups = state.groups.iter().filter(|(name, _)| is_wanted(name)).map(|(name, group)| {
         let committed = state.committed_offsets(name, &successors);
-        let lags = committed.into_iter().filter_map(|(stream, committed)| {
-            let (topic, partition) = state.partition_of(stream)?;
-            let range = round.get(&stream)?.as_ref().ok()?;
-            let (offset, is_refused) = (committed.offset, committed.is_refused());
-            let next = match is_refused {
-                true => range.start,
-                false => range.offsets.locate(offset).unwrap_or_default(),
-            };
-            Some(PartitionLag {
-                topic: topic.to_owned(),
-                partition,
-                offset,
-                end_offset: range.offsets.position(range.end) as u64,
-                lag: range.end.0.saturating_sub(next.0),
-                is_refused,
-            })
-        });
+        let lags =
+            committed.into_iter().filter_map(|(stream, Committed { offset, is_refused, .. })| {
+                let (topic, partition) = state.partition_of(stream)?;
+                let range = round.get(&stream)?.as_ref().ok()?;
+                let next = match is_refused {
+                    true => range.start,
+                    false => range.offsets.locate(offset).unwrap_or_default(),
+                };
+                Some(PartitionLag {
+                    topic: topic.to_owned(),
+                    partition,
+                    offset,
+                    end_offset: range.offsets.position(range.end) as u64,
+                    lag: range.end.0.saturating_sub(next.0),
+                    is_refused,
+                })
+            });
         let mut partitions: Vec<_> = lags.collect();
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         GroupReport {

@@ -1,18 +1,19 @@
-//! Where a group resumes in each partition. Its consumers and its lag follow the same rule.
+//! A group's committed offsets, as its consumers and the report of its lag both see them.
 
 use std::collections::BTreeMap;
 
 use common::StreamId;
 
-use crate::fetch::REFUSED_OFFSET;
 use crate::state::State;
 use crate::state::rows::OffsetRow;
 
 /// A group's position in one partition.
 pub(crate) struct Committed<'a> {
     pub(crate) row: &'a OffsetRow,
-    /// Where its consumers resume.
+    /// See [`State::resume_offset`].
     pub(crate) offset: i64,
+    /// Its table was replaced or restored since, so the group must start over.
+    pub(crate) is_refused: bool,
 }
 
 impl State {
@@ -23,22 +24,16 @@ impl State {
         group: &str,
         successors: &BTreeMap<StreamId, StreamId>,
     ) -> BTreeMap<StreamId, Committed<'_>> {
-        let mut all = BTreeMap::new();
         // A successor has a higher id than its deleted tables, so the newest offset comes last.
-        for (stream, stored) in self.offsets_of(group) {
+        let all = self.offsets_of(group).map(|(stream, stored)| {
             let counts_for = successors.get(&stream).copied().unwrap_or(stream);
-            let is_refused = counts_for != stream || self.is_restored(stream, stored);
-            let offset =
-                if is_refused { REFUSED_OFFSET } else { self.resume_offset(stream, stored) };
-            all.insert(counts_for, Committed { row: &stored.row, offset });
-        }
-        all
-    }
-}
-
-impl Committed<'_> {
-    /// Whether its table was replaced or restored since, so that the group must start over.
-    pub(crate) const fn is_refused(&self) -> bool {
-        self.offset == REFUSED_OFFSET
+            let committed = Committed {
+                row: &stored.row,
+                offset: self.resume_offset(stream, stored),
+                is_refused: counts_for != stream || self.is_restored(stream, stored),
+            };
+            (counts_for, committed)
+        });
+        all.collect()
     }
 }

@@ -88,8 +88,8 @@ fn describe(group: &GroupReport) -> String {
     for PartitionLag { topic, partition, offset, end_offset, lag, is_refused, .. } in
         &group.partitions
     {
-        let offset = if *is_refused { "refused".to_owned() } else { offset.to_string() };
         text += &format!("\n  {topic} [{partition}]  offset {offset}  end {end_offset}  lag {lag}");
+        text.extend(is_refused.then_some("  refused: it must start over"));
     }
     text
 }

@@ -303,6 +303,7 @@ fn a_kafka_consumer_of_a_table_is_refused_until_it_starts_over_or_the_restore_is
     }
     assert_eq!(Consumer::default().read(&mut wire).unwrap(), ["a", "b", "c", "d"]);
     assert_eq!(group_lag(&node), (4, true));
+    assert_eq!(node.cli(&["kafka", "groups"]).one_json()["partitions"][0]["offset"], 2);
 
     // What the group was given can be neither stored nor fetched, or it would skip the restored records.
     node.cli(&["cluster", "accept-restore"]);
