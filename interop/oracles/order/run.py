@@ -61,6 +61,8 @@ def run(parent: Context, bug: OrderBug | None) -> str:
         summary = summarize(workload, f"{len(faults) - len(operations)} faults, {len(operations)} operations")
 
         go_back(context, workload, admin, point, final)
+        finish(workload, admin, commits_min)
+        workload.start(workload.history)
         # A trim would outlast the salvage, and leave a table that it reports as unreadable.
         cluster.options.append("--retention-seconds=0")
         point = RecoveryPoint("salvage", cluster, prepare_salvage)
