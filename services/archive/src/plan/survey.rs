@@ -112,8 +112,8 @@ impl Survey {
         covered
     }
 
-    /// Gives each `covered` stream the floor at which its snapshot is read, and reports the snapshots that make
-    /// up for a loss, or are lost themselves.
+    /// Gives each `covered` stream the floor at which its snapshot is read, and reports the snapshots that
+    /// make up for a loss, or are lost themselves.
     fn apply_snapshots(
         &self,
         plan: &mut Plan,
