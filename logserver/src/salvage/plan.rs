@@ -113,38 +113,20 @@ impl<'a> Salvage<'a> {
         Ok(Self { abandoned_until: Some(now), ..Self::plan_through(logs, end)? })
     }
 
+    /// The first records that one log has lost. A snapshot is no evidence here, because other log servers
+    /// may hold its stream.
+    ///
+    /// # Errors
+    /// If a file cannot be opened.
+    #[doc(hidden)]
+    pub fn first_hole(log: &'a Survey) -> io::Result<Option<(StreamId, Range<Offset>)>> {
+        let (plan, ..) = Self::read(&[log], None)?;
+        let mut streams = plan.streams.range(StreamId::CATALOG..);
+        Ok(streams.find_map(|(id, stream)| Some((*id, stream.lost.first()?.clone()))))
+    }
+
     fn plan_through(logs: &[&'a Survey], whole_through: Option<Version>) -> io::Result<Self> {
-        let limit = whole_through.unwrap_or(Version::MAX);
-        let mut plan = Self {
-            logs: logs.to_vec(),
-            streams: BTreeMap::from([(StreamId::IDS, Stream::default())]),
-            catalog: Catalog::default(),
-            renamed: BTreeSet::new(),
-            rejected: BTreeSet::new(),
-            ledger_repairs: Vec::new(),
-            table_cursors: Vec::new(),
-            shifted_at: None,
-            abandoned_until: None,
-            whole_through,
-        };
-        for trim in logs.iter().flat_map(|log| log.real_trims()) {
-            plan.streams.entry(trim.stream).or_default().trim(trim);
-        }
-        // Before holes add to them.
-        let trims = BTreeMap::from_iter(plan.streams.iter().map(|(id, of)| (*id, of.through)));
-        plan.take_evictions(limit);
-        let (mut merge, mut ledger) = (Merge::new(logs), Ledger::default());
-        while let Some((version, blocks)) = merge.next_version()?
-            && version <= limit
-        {
-            blocks.into_values().for_each(|(block, body)| plan.take(&mut ledger, &block, body));
-        }
-        for (id, (version, end)) in logs.iter().flat_map(|log| &log.sealed_ends) {
-            let stream = plan.streams.entry(*id).or_default();
-            if *version > stream.last_version && *version <= limit {
-                stream.lose(*id, *version, *end);
-            }
-        }
+        let (mut plan, ledger, trims) = Self::read(logs, whole_through)?;
         let lost = &plan.streams.entry(StreamId::CATALOG).or_default().lost;
         let lost_count = lost.iter().map(|range| range.end.since(range.start)).sum();
         let seen = plan.streams.keys().copied();
@@ -168,6 +150,44 @@ impl<'a> Salvage<'a> {
             plan.ledger_repairs.extend(floors);
         }
         Ok(plan)
+    }
+
+    /// Merges the logs' blocks. Also returns the ledger, and the trims before holes add to them.
+    fn read(
+        logs: &[&'a Survey],
+        whole_through: Option<Version>,
+    ) -> io::Result<(Self, Ledger, BTreeMap<StreamId, Version>)> {
+        let limit = whole_through.unwrap_or(Version::MAX);
+        let mut plan = Self {
+            logs: logs.to_vec(),
+            streams: BTreeMap::from([(StreamId::IDS, Stream::default())]),
+            catalog: Catalog::default(),
+            renamed: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            ledger_repairs: Vec::new(),
+            table_cursors: Vec::new(),
+            shifted_at: None,
+            abandoned_until: None,
+            whole_through,
+        };
+        for trim in logs.iter().flat_map(|log| log.real_trims()) {
+            plan.streams.entry(trim.stream).or_default().trim(trim);
+        }
+        let trims = BTreeMap::from_iter(plan.streams.iter().map(|(id, of)| (*id, of.through)));
+        plan.take_evictions(limit);
+        let (mut merge, mut ledger) = (Merge::new(logs), Ledger::default());
+        while let Some((version, blocks)) = merge.next_version()?
+            && version <= limit
+        {
+            blocks.into_values().for_each(|(block, body)| plan.take(&mut ledger, &block, body));
+        }
+        for (id, (version, end)) in logs.iter().flat_map(|log| &log.sealed_ends) {
+            let stream = plan.streams.entry(*id).or_default();
+            if *version > stream.last_version && *version <= limit {
+                stream.lose(*id, *version, *end);
+            }
+        }
+        Ok((plan, ledger, trims))
     }
 
     /// Makes Kafka offsets continue above all that the old logs may have used by `now`.

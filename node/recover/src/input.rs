@@ -184,9 +184,8 @@ impl Summary {
         let damage = match &survey.halt {
             Some(halt) => Some(halt.detail.clone()),
             // Opening does not read the blocks of sealed segments.
-            None => Salvage::plan(&[survey])?.streams().find_map(|of| {
-                Some(format!("records {:?} of {} are corrupt", of.lost.first()?, of.stream))
-            }),
+            None => Salvage::first_hole(survey)?
+                .map(|(stream, offsets)| format!("records {offsets:?} of {stream} are corrupt")),
         };
         let first = |version: &Version| (*version < Version::MAX).then_some(version.0);
         Ok(Self {

@@ -244,3 +244,23 @@ fn an_unpublished_epoch_counts_only_by_its_truncation_and_its_lock() {
     assert_eq!(state.generations[0].epoch.0, 4);
     assert_eq!(state.generations[0].begin.0 + FENCE_JUMP_VERSIONS, 50_000_020);
 }
+
+#[test]
+fn a_log_with_the_snapshot_of_a_table_on_other_log_servers_is_not_damaged() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut cluster, _) = filled(root.path());
+    for table in ["a", "b", "c", "d", "e", "f"] {
+        let commands: [&[&str]; 3] = [
+            &["table", "create", table],
+            &["table", "put", table, "k", "v"],
+            &["stream", "compact", table],
+        ];
+        for command in commands {
+            let _ = cluster.cli(command).with_code(0);
+        }
+    }
+    for directory in kill(&mut cluster, ALL) {
+        let summary = super::recover(&[directory], &["--dry-run"]).with_code(0).one_json();
+        assert_eq!(summary.get("damage"), Some(&Value::Null), "{summary}");
+    }
+}
