@@ -261,6 +261,6 @@ fn a_log_with_the_snapshot_of_a_table_on_other_log_servers_is_not_damaged() {
     }
     for directory in kill(&mut cluster, ALL) {
         let summary = super::recover(&[directory], &["--dry-run"]).with_code(0).one_json();
-        assert_eq!(summary.get("damage"), Some(&Value::Null), "{summary}");
+        assert_eq!(summary["logs"][0].get("damage"), Some(&Value::Null), "{summary}");
     }
 }
