@@ -16,6 +16,21 @@ pub(super) fn whole() -> Endpoint {
     endpoint(WHOLE, Role::LogServer)
 }
 
+/// The other log server's request for its whole share.
+fn copy_through(version: u64) -> Copy {
+    Copy {
+        round: 1,
+        node: NodeId(WHOLE),
+        whole: vec![NODE],
+        others: vec![NodeId(WHOLE)],
+        replication: 2,
+        seats: common::membership::SlotMap::new(),
+        wants_all_trims: false,
+        after: Version::ZERO,
+        through: Version(version),
+    }
+}
+
 /// An epoch on the other log server, with this one absent or returning.
 fn plan(rig: &Rig, epoch: u64, recovery_version: u64, is_returning: bool) -> EpochPlan {
     let mut plan = rig.plan(epoch, recovery_version);
@@ -480,17 +495,7 @@ fn a_whole_server_gives_its_share_and_no_more_than_is_committed_or_asked_for() {
     rig.push(1, push(0, 10, &[(17, 1, 5), (18, 2, 5)]));
     rig.push(1, push(10, 20, &[(17, 1, 5)]));
     rig.settle();
-    let copy = Copy {
-        round: 1,
-        node: NodeId(WHOLE),
-        whole: vec![NODE],
-        others: vec![NodeId(WHOLE)],
-        replication: 2,
-        seats: common::membership::SlotMap::new(),
-        wants_all_trims: false,
-        after: Version::ZERO,
-        through: Version(10),
-    };
+    let copy = copy_through(10);
     rig.send(whole(), 2, copy.clone());
     let answers = rig.take_sent(|message| match message {
         Message::Copied(copied) => Some(*copied),
@@ -511,17 +516,7 @@ fn scattered_small_blocks_fill_a_small_response() {
     // Each block has a page of its own, and none is in the tail.
     rig.crash();
     rig.settle();
-    let copy = Copy {
-        round: 1,
-        node: NodeId(WHOLE),
-        whole: vec![NODE],
-        others: vec![NodeId(WHOLE)],
-        replication: 2,
-        seats: common::membership::SlotMap::new(),
-        wants_all_trims: false,
-        after: Version::ZERO,
-        through: Version(12),
-    };
+    let copy = copy_through(12);
     // Nine blocks fit the response, and the source's own limit decides how many it reads.
     for (pull_bytes_max, count) in [(64 << 10, 9), (1 << 10, 1)] {
         rig.knobs.pull_bytes_max = pull_bytes_max;
