@@ -1,4 +1,4 @@
-"""The ways back to an earlier state, for both oracles. Each fixes that state, and returns the way back."""
+"""Restores and salvages, for both oracles. Each function returns one that rolls back to the current state."""
 
 from collections.abc import Callable
 

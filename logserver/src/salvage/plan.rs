@@ -113,20 +113,24 @@ impl<'a> Salvage<'a> {
         Ok(Self { abandoned_until: Some(now), ..Self::plan_through(logs, end)? })
     }
 
-    /// The first records that one log has lost. A snapshot is no evidence here, because other log servers
-    /// may hold its stream.
+    /// The first range of records that one log has lost. A snapshot is no evidence here, because other log
+    /// servers may hold its stream.
     ///
     /// # Errors
     /// If a file cannot be opened.
     #[doc(hidden)]
-    pub fn first_hole(log: &'a Survey) -> io::Result<Option<(StreamId, Range<Offset>)>> {
-        let (plan, ..) = Self::read(&[log], None)?;
+    pub fn first_loss(log: &'a Survey) -> io::Result<Option<(StreamId, Range<Offset>)>> {
+        let mut plan = Self::with_trims(&[log], None);
+        plan.read_blocks()?;
         let mut streams = plan.streams.range(StreamId::CATALOG..);
         Ok(streams.find_map(|(id, stream)| Some((*id, stream.lost.first()?.clone()))))
     }
 
     fn plan_through(logs: &[&'a Survey], whole_through: Option<Version>) -> io::Result<Self> {
-        let (mut plan, ledger, trims) = Self::read(logs, whole_through)?;
+        let mut plan = Self::with_trims(logs, whole_through);
+        // Before holes add to them.
+        let trims = BTreeMap::from_iter(plan.streams.iter().map(|(id, of)| (*id, of.through)));
+        let ledger = plan.read_blocks()?;
         let lost = &plan.streams.entry(StreamId::CATALOG).or_default().lost;
         let lost_count = lost.iter().map(|range| range.end.since(range.start)).sum();
         let seen = plan.streams.keys().copied();
@@ -152,12 +156,7 @@ impl<'a> Salvage<'a> {
         Ok(plan)
     }
 
-    /// Merges the logs' blocks. Also returns the ledger, and the trims before holes add to them.
-    fn read(
-        logs: &[&'a Survey],
-        whole_through: Option<Version>,
-    ) -> io::Result<(Self, Ledger, BTreeMap<StreamId, Version>)> {
-        let limit = whole_through.unwrap_or(Version::MAX);
+    fn with_trims(logs: &[&'a Survey], whole_through: Option<Version>) -> Self {
         let mut plan = Self {
             logs: logs.to_vec(),
             streams: BTreeMap::from([(StreamId::IDS, Stream::default())]),
@@ -173,21 +172,26 @@ impl<'a> Salvage<'a> {
         for trim in logs.iter().flat_map(|log| log.real_trims()) {
             plan.streams.entry(trim.stream).or_default().trim(trim);
         }
-        let trims = BTreeMap::from_iter(plan.streams.iter().map(|(id, of)| (*id, of.through)));
-        plan.take_evictions(limit);
-        let (mut merge, mut ledger) = (Merge::new(logs), Ledger::default());
+        plan
+    }
+
+    /// Merges the logs' blocks, and notes the records that none has intact.
+    fn read_blocks(&mut self) -> io::Result<Ledger> {
+        let (logs, limit) = (self.logs.clone(), self.whole_through.unwrap_or(Version::MAX));
+        self.take_evictions(limit);
+        let (mut merge, mut ledger) = (Merge::new(&logs), Ledger::default());
         while let Some((version, blocks)) = merge.next_version()?
             && version <= limit
         {
-            blocks.into_values().for_each(|(block, body)| plan.take(&mut ledger, &block, body));
+            blocks.into_values().for_each(|(block, body)| self.take(&mut ledger, &block, body));
         }
         for (id, (version, end)) in logs.iter().flat_map(|log| &log.sealed_ends) {
-            let stream = plan.streams.entry(*id).or_default();
+            let stream = self.streams.entry(*id).or_default();
             if *version > stream.last_version && *version <= limit {
                 stream.lose(*id, *version, *end);
             }
         }
-        Ok((plan, ledger, trims))
+        Ok(ledger)
     }
 
     /// Makes Kafka offsets continue above all that the old logs may have used by `now`.

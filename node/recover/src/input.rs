@@ -184,7 +184,7 @@ impl Summary {
         let damage = match &survey.halt {
             Some(halt) => Some(halt.detail.clone()),
             // Opening does not read the blocks of sealed segments.
-            None => Salvage::first_hole(survey)?
+            None => Salvage::first_loss(survey)?
                 .map(|(stream, offsets)| format!("records {offsets:?} of {stream} are corrupt")),
         };
         let first = |version: &Version| (*version < Version::MAX).then_some(version.0);
