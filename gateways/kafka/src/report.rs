@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::fetch::Ranges;
-use crate::groups::Committed;
+use crate::groups::ResumePoint;
 use crate::offset_map::OffsetMap;
-use crate::state::{CatalogSource, READ_TIMEOUT, State, Store};
+use crate::state::{CatalogSource, READ_TIMEOUT, Store};
 use crate::{Gateway, Runtime};
 
 /// A consumer group. Its name and protocol type come from clients: escape them for display.
@@ -28,7 +28,7 @@ pub struct GroupReport {
     pub generation: i32,
     /// The number of members.
     pub members: usize,
-    /// Those with a committed offset, by topic and partition.
+    /// Those in which it has a committed offset or is refused, by topic and partition.
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -40,7 +40,7 @@ pub struct PartitionLag {
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// The committed offset.
+    /// The committed offset, or -1 if the group is refused without one.
     pub offset: i64,
     /// The high watermark.
     pub end_offset: u64,
@@ -145,44 +145,41 @@ async fn report(
     store.refresh().await?;
     let names = Vec::from_iter(store.state().groups.keys().filter(|name| is_wanted(name)).cloned());
     let successors = store.successors(&Vec::from_iter(names.iter().map(String::as_str))).await?;
-    let streams = |state: &State| -> Vec<_> {
-        names
-            .iter()
-            .flat_map(|name| state.committed_offsets(name, &successors).into_keys())
-            .collect()
-    };
-    let streams = streams(&store.state());
+    let groups = Vec::from_iter(names.into_iter().map(|name| {
+        let resumes = store.state().resume_points(&name, &successors);
+        (name, resumes)
+    }));
+    let streams = groups.iter().flat_map(|(_, resumes)| resumes.keys().copied());
     let round = ranges.of_streams(streams).await?;
     let state = store.state();
-    let groups = state.groups.iter().filter(|(name, _)| is_wanted(name)).map(|(name, group)| {
-        let committed = state.committed_offsets(name, &successors);
-        let lags =
-            committed.into_iter().filter_map(|(stream, Committed { offset, is_refused, .. })| {
-                let (topic, partition) = state.partition_of(stream)?;
-                let range = round.get(&stream)?.as_ref().ok()?;
-                let next = match is_refused {
-                    true => range.start,
-                    false => range.offsets.locate(offset).unwrap_or_default(),
-                };
-                Some(PartitionLag {
-                    topic: topic.to_owned(),
-                    partition,
-                    offset,
-                    end_offset: range.offsets.position(range.end) as u64,
-                    lag: range.end.0.saturating_sub(next.0),
-                    is_refused,
-                })
-            });
-        let mut partitions: Vec<_> = lags.collect();
+    let lag = |(stream, ResumePoint { offset, is_refused })| {
+        let (topic, partition) = state.partition_of(stream)?;
+        let range = round.get(&stream)?.as_ref().ok()?;
+        let next = match is_refused {
+            true => range.start,
+            false => range.offsets.locate(offset).unwrap_or_default(),
+        };
+        Some(PartitionLag {
+            topic: topic.to_owned(),
+            partition,
+            offset,
+            end_offset: range.offsets.position(range.end) as u64,
+            lag: range.end.0.saturating_sub(next.0),
+            is_refused,
+        })
+    };
+    let groups = groups.into_iter().filter_map(|(name, resumes)| {
+        let group = &state.groups.get(&name)?.row;
+        let mut partitions = Vec::from_iter(resumes.into_iter().filter_map(lag));
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-        GroupReport {
-            group: name.clone(),
-            state: state.group_state(name, &group.row),
-            protocol_type: group.row.protocol_type.clone(),
-            generation: group.row.generation,
-            members: group.row.members.len() + state.consumers_of(name).count(),
+        Some(GroupReport {
+            state: state.group_state(&name, group),
+            protocol_type: group.protocol_type.clone(),
+            generation: group.generation,
+            members: group.members.len() + state.consumers_of(&name).count(),
             partitions,
-        }
+            group: name,
+        })
     });
     Ok(groups.collect())
 }

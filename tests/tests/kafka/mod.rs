@@ -64,7 +64,7 @@ fn metadata(wire: &mut Wire, topic: &str) -> MetadataResponse {
 }
 
 /// Of the member `m` of the group `g`.
-fn join_request() -> ConsumerGroupHeartbeatRequest {
+pub(crate) fn join_request() -> ConsumerGroupHeartbeatRequest {
     message!(ConsumerGroupHeartbeatRequest {
         group_id: string("g"),
         member_id: string("m"),

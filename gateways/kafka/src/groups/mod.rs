@@ -27,7 +27,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-pub(crate) use self::committed::Committed;
+pub(crate) use self::committed::ResumePoint;
 pub(crate) use self::configs::validate_config;
 pub(crate) use self::consumer::LastMatch;
 pub(crate) use self::coordinator::Coordinator;

@@ -104,7 +104,7 @@ fn offsets(
         if unstable.contains(&stream.0) {
             return Err(Kafka::UnstableOffsetCommit.code());
         }
-        let Some(&Committed { row, offset, is_refused }) = offsets.get(&stream) else {
+        let Some(&Committed { row, resumes }) = offsets.get(&stream) else {
             let refused =
                 message!(Fetched { committed_offset: REFUSED_OFFSET, committed_leader_epoch: -1 });
             return state
@@ -114,9 +114,9 @@ fn offsets(
         };
         // A consumer would wait forever for a higher epoch, which was copied from another cluster. With the
         // epoch of a refused offset, it would move to a valid one by itself.
-        let epoch = Some(row.leader_epoch).filter(|of| *of <= current_epoch && !is_refused);
+        let epoch = Some(row.leader_epoch).filter(|of| *of <= current_epoch && !resumes.is_refused);
         Ok(message!(Fetched {
-            committed_offset: if is_refused { REFUSED_OFFSET } else { offset },
+            committed_offset: if resumes.is_refused { REFUSED_OFFSET } else { resumes.offset },
             committed_leader_epoch: epoch.unwrap_or(-1),
             metadata: StrBytes::from_utf8(row.metadata.clone()).ok()
         }))

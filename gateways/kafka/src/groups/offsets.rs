@@ -317,7 +317,7 @@ fn authorize(state: &State, request: &OffsetCommitRequest, version: i16) -> Outc
 }
 
 /// The topics that members subscribe to, or `None` if they are not consumers.
-fn subscriptions<'a>(
+pub(super) fn subscriptions<'a>(
     state: &'a State,
     name: &'a str,
     group: &'a GroupRow,

@@ -6,6 +6,7 @@ use millrace_client::{Code, Config, Database, Start, Stream};
 use tests::{Node, run, wait_until};
 
 use super::{Scratch, assert_refused};
+use crate::kafka::join_request;
 use crate::kafka::resets::{Consumer, committed_offset, group_lag};
 use crate::kafka::wire::Wire;
 use crate::sdk::resets::{Replica, options};
@@ -268,8 +269,11 @@ fn a_kafka_group_whose_offset_may_be_lost_is_refused_until_it_commits_one_or_is_
     let mut consumer = Consumer::default();
     consumer.position = committed_offset(&mut wire);
     assert_eq!(consumer.read(&mut wire), Err(Kafka::PolicyViolation.code()));
+    wait_until(|| wire.call(&join_request()).error_code == 0);
+    assert_eq!(group_lag(&node), (2, true));
     node.cli(&["cluster", "accept-restore", "--new-consumer", "g"]);
     wait_until(|| committed_offset(&mut wire) == -1);
+    assert_eq!(node.cli(&["kafka", "groups"]).one_json()["partitions"], serde_json::json!([]));
 
     let (mut wire, _node) = restore("committed", &[]);
     wait_until(|| wire.commit_offset("t", 0) == 0);
