@@ -3,6 +3,7 @@
 use core::iter::successors;
 use std::collections::BTreeMap;
 
+use common::catalog::{Catalog, Kind};
 use common::{StreamId, Version};
 
 use super::early_ends::early_ends;
@@ -130,6 +131,21 @@ impl Plan {
         ends.filter(|(_, through)| *through < self.version)
     }
 
+    /// Lists the whole streams whose snapshots are incomplete. A [`Survey`](super::Survey) does so more
+    /// exactly, because it reads them.
+    pub(crate) fn note_incomplete_snapshots(&mut self, catalog: &Catalog) {
+        let owners = catalog.iter().filter(|(_, id)| catalog.kind(*id) != Some(Kind::Internal));
+        for (name, stream) in owners {
+            let is_incomplete = |store| self.losses.contains_key(&store);
+            let is_lost = !is_incomplete(stream)
+                && catalog.may_have_lost_snapshot(stream, false, is_incomplete);
+            let keys = self.streams.get(&stream).and_then(Extent::keys_in_snapshot);
+            if let Some(keys) = keys.filter(|_| is_lost) {
+                self.lose(stream, name, &format!("may lack {keys}"));
+            }
+        }
+    }
+
     pub(super) fn lose(&mut self, stream: StreamId, name: &str, what: &str) {
         let earlier = self.losses.remove(&stream).map(|loss| loss.detail + "; ");
         self.losses.insert(
@@ -169,6 +185,12 @@ impl Extent {
         self.end.map_or(self.through, |end| end.version)
     }
 
+    /// What only its snapshot can have, for a report.
+    pub(super) fn keys_in_snapshot(&self) -> Option<String> {
+        let first = self.trim.first_offset.0;
+        (first > 0).then(|| format!("the keys before offset {first}, if it was compacted"))
+    }
+
     pub(super) fn contains(&self, version: Version) -> bool {
         self.trim.through < version && version <= self.last_version()
     }
@@ -179,4 +201,39 @@ fn list_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     let more = names.len().saturating_sub(NAMED_STREAMS_MAX);
     let listed = Vec::from_iter(names.take(NAMED_STREAMS_MAX)).join(", ");
     if more == 0 { listed } else { format!("{listed} and {more} more") }
+}
+
+#[cfg(test)]
+mod tests {
+    use common::Offset;
+    use common::catalog::snapshot_name;
+
+    use super::*;
+
+    #[test]
+    fn a_topic_is_listed_if_only_its_snapshot_is_incomplete() {
+        let (topic, store) = (StreamId(16), StreamId(17));
+        let store_name = snapshot_name(topic);
+        let mut catalog = Catalog::default();
+        let mut histories = Histories::new();
+        // The snapshot's stream was trimmed after version 20, and purged.
+        for (name, id, kind, noted_at) in
+            [("topic", topic, Kind::Plain, 10), (&store_name, store, Kind::Internal, 30)]
+        {
+            catalog.apply(&catalog.creation_of_kind(name, id, kind)).unwrap();
+            let removed =
+                Trim { through: Version(9), first_offset: Offset(3), noted_at: Version(noted_at) };
+            let end = Position { version: Version(30), offset: Offset(5), bytes: 0 };
+            let (trims, gaps) = (Vec::new(), Vec::new());
+            histories
+                .insert(id, StreamHistory { name, may_exist: true, end, trims, removed, gaps });
+        }
+        let loss_at = |version| {
+            let mut plan = Plan::new(&histories, Version(version));
+            plan.note_incomplete_snapshots(&catalog);
+            plan.losses.remove(&topic).map(|loss| loss.detail)
+        };
+        assert_eq!(loss_at(20).unwrap(), "may lack the keys before offset 3, if it was compacted");
+        assert_eq!(loss_at(30), None);
+    }
 }

@@ -136,10 +136,8 @@ impl Survey {
                 let has_hole = self.streams.get(&stream).is_some_and(|of| of.lost_count > 0);
                 has_hole.then(|| format!("its snapshot has the keys before offset {first}"))
             } else {
-                let is_lost = first > 0
-                    && catalog.may_have_lost_snapshot(stream, has_nameless, is_incomplete);
-                is_lost
-                    .then(|| format!("lacks the keys before offset {first}, if it was compacted"))
+                let is_lost = catalog.may_have_lost_snapshot(stream, has_nameless, is_incomplete);
+                extent.keys_in_snapshot().filter(|_| is_lost).map(|keys| format!("lacks {keys}"))
             };
             losses.entry(stream).or_default().extend(loss);
         }

@@ -47,9 +47,12 @@ pub(super) async fn prepare(
             found => extent.end = Some(found?),
         }
     }
-    let damage =
-        if skips_damage { skip_damage(reader, snapshot, &mut plan).await? } else { Vec::new() };
-    Ok((plan, damage))
+    if skips_damage {
+        let damage = skip_damage(reader, snapshot, &mut plan).await?;
+        return Ok((plan, damage));
+    }
+    plan.note_incomplete_snapshots(&catalog.catalog);
+    Ok((plan, Vec::new()))
 }
 
 pub(super) fn ranges_of(plan: &Plan, is_wanted: impl Fn(StreamId) -> bool) -> Ranges {
