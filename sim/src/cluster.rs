@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use common::internal::{CatalogSnapshot, Setting};
+use common::message::EpochPlan;
 use common::register::{RegisterAnswer, RegisterOutcome};
 use common::wire::Envelope;
 use common::{
@@ -216,8 +217,8 @@ impl NodeProcess {
         node::Readiness::default().status(&self.node, Time(u64::MAX), &self.knobs)
     }
 
-    pub(crate) fn serving_epoch(&self) -> Option<Epoch> {
-        self.node.serving_epoch()
+    pub(crate) fn serving_plan(&self) -> Option<&EpochPlan> {
+        self.node.serving_plan()
     }
 
     pub(crate) fn setting(&self, setting: Setting) -> Option<u64> {

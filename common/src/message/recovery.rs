@@ -107,6 +107,15 @@ impl EpochPlan {
         Self { returning: Vec::new(), ..self.clone() }
     }
 
+    /// The roles that the leader recruits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn roles(&self) -> Vec<Endpoint> {
+        let resolvers = self.resolvers.iter().map(|share| share.resolver);
+        let rest = self.proxies.iter().chain(&self.log_servers).copied();
+        [self.sequencer].into_iter().chain(resolvers).chain(rest).collect()
+    }
+
     /// All log servers, present and absent.
     #[must_use]
     pub fn placed(&self) -> Vec<NodeId> {

@@ -200,7 +200,14 @@ impl Node {
     /// The epoch that this node reports to clients. `None` until that epoch is published.
     #[must_use]
     pub fn serving_epoch(&self) -> Option<Epoch> {
-        self.hosted.as_ref().filter(|hosted| hosted.is_serving).map(|hosted| hosted.plan.epoch)
+        self.serving_plan().map(|plan| plan.epoch)
+    }
+
+    /// The plan of [`Node::serving_epoch`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serving_plan(&self) -> Option<&EpochPlan> {
+        self.hosted.as_ref().filter(|hosted| hosted.is_serving).map(|hosted| &hosted.plan)
     }
 
     /// The log servers of its newest plan, with the absent ones.

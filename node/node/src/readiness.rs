@@ -68,7 +68,7 @@ impl Readiness {
     /// Looks for progress. Returns a request to send if the node cannot see progress locally.
     #[must_use]
     pub fn poll(&mut self, node: &Node, now: Time) -> Option<Envelope> {
-        let plan = &node.hosted.as_ref().filter(|hosted| hosted.is_serving)?.plan;
+        let plan = node.serving_plan()?;
         if plan.log_servers.iter().any(|server| server.peer() == node.peer) {
             self.advance(now, plan.epoch, node.log_server.status().known_committed);
             return None;

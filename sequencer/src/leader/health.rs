@@ -8,7 +8,6 @@ use common::message::{EpochPlan, NodeHeartbeat};
 use common::{Cx, InjectedBug, NodeId};
 
 use super::cluster::Cluster;
-use super::recruit::all_roles;
 
 pub(super) const SLOW_RATIO: u64 = 5;
 
@@ -81,7 +80,7 @@ impl Health {
     }
 
     pub(super) fn has_broken_link(&self, cx: &Cx<'_>, plan: &EpochPlan) -> bool {
-        let nodes: Vec<NodeId> = all_roles(plan).iter().map(|role| role.node).collect();
+        let nodes: Vec<NodeId> = plan.roles().iter().map(|role| role.node).collect();
         let resolvers = plan.resolvers.iter().map(|share| share.resolver);
         let needed: Vec<NodeId> =
             resolvers.chain(plan.log_servers.iter().copied()).map(|role| role.node).collect();

@@ -10,7 +10,6 @@ use common::connectivity::{Connectivity, LinkState};
 use common::{Cx, InjectedBug, Mark, NodeId, Time};
 
 use super::health::{Health, coverage};
-use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
 /// Links that break together are detected up to this many times `watch_ms` apart.
@@ -86,7 +85,7 @@ impl Leader {
             return;
         };
         let links: Vec<_> =
-            all_roles(plan).iter().map(|of| self.health.connectivity().link(of.node)).collect();
+            plan.roles().iter().map(|of| self.health.connectivity().link(of.node)).collect();
         let cause = if links.iter().any(|link| link.is_down()) {
             Some("node_silent")
         } else {

@@ -12,7 +12,6 @@ use super::cluster::Cluster;
 use super::health::Health;
 use super::lock::any_incarnation;
 use super::members::Change;
-use super::recruit::all_roles;
 use super::timeouts::Timeouts;
 
 /// The live nodes, and the suspect ones.
@@ -205,6 +204,6 @@ impl Liveness {
 /// Whether the epoch needs `node`. Before there is a plan, any node may be needed.
 pub(super) fn has_role(plan: Option<&EpochPlan>, node: NodeId) -> bool {
     plan.is_none_or(|plan| {
-        plan.leader.node == node || all_roles(plan).iter().any(|role| role.node == node)
+        plan.leader.node == node || plan.roles().iter().any(|role| role.node == node)
     })
 }

@@ -45,7 +45,7 @@ impl Leader {
             recovery_version,
             first_version: plan.first_version,
         });
-        let roles = all_roles(&plan);
+        let roles = plan.roles();
         let count = roles.len();
         self.plan = Some(plan);
         self.enter(cx, Phase::Recruiting { roles: Gather::new(roles, count) });
@@ -216,11 +216,4 @@ fn first_key(topology: &Topology, index: usize, count: usize) -> Vec<u8> {
         return topology.resolvers.get(index).map(|(_, begin)| begin.clone()).unwrap_or_default();
     }
     vec![u8::try_from(index * 256 / count).expect("the index is below the count")]
-}
-
-/// The endpoints of the plan's sequencer, resolvers, proxies and log servers.
-pub(super) fn all_roles(plan: &EpochPlan) -> Vec<Endpoint> {
-    let resolvers = plan.resolvers.iter().map(|share| share.resolver);
-    let rest = plan.proxies.iter().chain(&plan.log_servers).copied();
-    [plan.sequencer].into_iter().chain(resolvers).chain(rest).collect()
 }

@@ -21,7 +21,6 @@ use common::{Cx, Endpoint, Epoch, InjectedBug, Mark, NodeId, Peer, Role};
 
 use super::liveness::has_role;
 use super::lock::any_incarnation;
-use super::recruit::all_roles;
 use super::{Leader, Phase, doubled};
 
 /// The initial timeout of a phase that waits for roles, in multiples of `finding_ms`.
@@ -96,7 +95,7 @@ impl Leader {
                 && cx.now.since(self.timeouts.since()) > patience
                 && self.liveness.silence(&self.timeouts, cx.now, *node) > patience
         };
-        all_roles(plan).into_iter().any(|role| is_silent(&role.node))
+        plan.roles().into_iter().any(|role| is_silent(&role.node))
     }
 
     /// Polls the nodes for their incarnations. A node that has restarted since its response in Finding drops

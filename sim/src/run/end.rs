@@ -47,13 +47,17 @@ impl Run {
         self.oracles.finish()
     }
 
-    /// Whether all log servers of the register's last generation serve its epoch.
+    /// Whether all roles of the register's last epoch serve it.
     pub(super) fn is_serving(&self) -> bool {
         let Some(last) = self.world.register_state().generations.pop() else { return false };
-        last.log_servers.iter().all(|node| match self.world.process(*node) {
-            Some(RunProcess::Node(process, _)) => process.serving_epoch() == Some(last.epoch),
-            _ => false,
-        })
+        let plan_of = |node| match self.world.process(node) {
+            Some(RunProcess::Node(process, _)) => {
+                process.serving_plan().filter(|plan| plan.epoch == last.epoch)
+            }
+            _ => None,
+        };
+        let plan = last.log_servers.first().and_then(|node| plan_of(*node));
+        plan.is_some_and(|plan| plan.roles().iter().all(|role| plan_of(role.node).is_some()))
     }
 
     /// A recovery may leave out a stream's other replicas just as a node that it has recruited is lost. The

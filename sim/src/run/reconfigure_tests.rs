@@ -160,17 +160,20 @@ fn a_slow_log_server_is_left_out_and_returns() {
 
 #[test]
 fn the_end_waits_for_a_recovery_although_no_call_is_open() {
-    let mut run = warm_run();
-    run.through_chaos().and_then(|()| run.through_end()).unwrap();
-    let epoch = |run: &Run| run.world.register_state().generations.pop().unwrap().epoch;
-    let before = epoch(&run);
-    for node in run.nodes.clone() {
-        run.world.crash(node, Crash::Kill);
-        run.world.start_if_down(node);
+    // The last node has only a proxy.
+    for killed in [1..=5, 5..=5] {
+        let mut run = warm_run_by(|config| config.layout.proxies = vec![5]);
+        run.through_chaos().and_then(|()| run.through_end()).unwrap();
+        let epoch = |run: &Run| run.world.register_state().generations.pop().unwrap().epoch;
+        let before = epoch(&run);
+        for node in killed.map(NodeId) {
+            run.world.crash(node, Crash::Kill);
+            run.world.start_if_down(node);
+        }
+        assert!(!run.is_serving());
+        run.through_end().unwrap();
+        assert!(epoch(&run) > before);
     }
-    assert!(!run.is_serving());
-    run.through_end().unwrap();
-    assert!(epoch(&run) > before);
 }
 
 #[test]
