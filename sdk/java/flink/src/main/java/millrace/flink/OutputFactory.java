@@ -8,6 +8,7 @@ import java.lang.reflect.Proxy;
 import java.util.Arrays;
 import java.util.HashSet;
 import org.apache.flink.api.dag.Transformation;
+import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
 import org.apache.flink.streaming.api.operators.Output;
 import org.apache.flink.streaming.api.operators.SimpleOperatorFactory;
 import org.apache.flink.streaming.api.operators.StreamOperatorFactory;
@@ -64,10 +65,14 @@ final class OutputFactory implements InvocationHandler, Serializable {
     @Override
     @SuppressWarnings("unchecked")
     public Object invoke(Object self, Method method, Object[] arguments) throws Throwable {
-        if (method.getName().equals("createStreamOperator") && (tag != null || matches != null)) {
-            return call(planned, method, intercept((StreamOperatorParameters<RowData>) arguments[0]));
+        if (!method.getName().equals("createStreamOperator") || tag == null && matches == null) {
+            return call(planned, method, arguments);
         }
-        return call(planned, method, arguments);
+        Object operator = call(planned, method, intercept((StreamOperatorParameters<RowData>) arguments[0]));
+        if (matches != null) {
+            matches.setOperator((AbstractStreamOperator<?>) operator);
+        }
+        return operator;
     }
 
     @SuppressWarnings("unchecked")

@@ -88,8 +88,9 @@ final class StaleRows {
             if (matches.isKeyless()) {
                 problems.add(join.get("description", String.class) + " has no keyed state, so it loses a "
                         + "row's match if the job is rescaled or another subtask gets the row's update. Use "
-                        + "a regular join. After a source, it is enough to both declare its primary key and "
-                        + "set 'table.exec.source.cdc-events-duplicate' = 'true'.");
+                        + "a regular join. For a synchronous lookup after a source, it is enough to both "
+                        + "declare its primary key and set 'table.exec.source.cdc-events-duplicate' = "
+                        + "'true'.");
             }
         });
     }
@@ -187,14 +188,9 @@ final class StaleRows {
         boolean storesMatch = join.is("upsertMaterialize") && join.has("inputUpsertKey");
         if (!needsMatch || storesMatch || join.isInsertOnly()) {
             visit(left, needsMatch ? all(left) : needed);
-        } else if (StoredMatches.isPossible(join)) {
+        } else {
             joins.computeIfAbsent(join, first -> new HashSet<>()).addAll(needed);
             visit(left, toSet(IntStream.concat(repeatedColumns(left), IntStream.of(ROW_COUNT))));
-        } else {
-            problems.add(join.get("description", String.class) + " cannot retract an updated or deleted row "
-                    + "whose match has changed. Use a regular join, or a synchronous lookup without "
-                    + "TRY_RESOLVE.");
-            visit(left, all(left));
         }
         join.inputs().stream().skip(1).forEach(versions -> visit(versions, Set.of()));
     }

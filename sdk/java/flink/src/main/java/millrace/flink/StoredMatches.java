@@ -4,35 +4,30 @@ import static org.apache.flink.table.api.config.ExecutionConfigOptions.IDLE_STAT
 import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.Serializable;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
-import java.util.concurrent.Callable;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
-import org.apache.flink.api.common.functions.OpenContext;
-import org.apache.flink.api.common.functions.util.ListCollector;
 import org.apache.flink.api.dag.Transformation;
+import org.apache.flink.api.java.functions.KeySelector;
 import org.apache.flink.configuration.ReadableConfig;
-import org.apache.flink.streaming.api.functions.ProcessFunction;
 import org.apache.flink.streaming.api.graph.StreamConfig;
 import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
-import org.apache.flink.streaming.api.operators.ProcessOperator;
 import org.apache.flink.streaming.api.operators.StreamFlatMap;
+import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.streaming.runtime.tasks.StreamTask;
 import org.apache.flink.table.data.RowData;
 import org.apache.flink.table.runtime.typeutils.RowDataSerializer;
 import org.apache.flink.table.types.logical.RowType;
 import org.apache.flink.types.RowKind;
-import org.apache.flink.util.Collector;
 
 /**
  * Makes a lookup or temporal join retract the rows that it emitted. Flink joins a retraction anew, so it
  * gets another match, or none, if the right table has changed. The {@link ChainHead} stores the rows, or
- * else the lookup's {@link SubtaskState}.
+ * else the lookup itself, if need be in a {@link SubtaskState}.
  */
 final class StoredMatches implements Serializable {
     private static final long serialVersionUID = 1;
@@ -45,34 +40,33 @@ final class StoredMatches implements Serializable {
     private final int[] identity;
     private final boolean hasKey;
     private final transient Transformation<?> stateOwner;
-    // Null if a chain head stores the rows.
-    private final AbstractStreamOperator<?> keylessLookup;
+    private final boolean isKeyless;
+    // Of an asynchronous lookup with keyed state, which emits a row after its key has changed. Or null.
+    private final KeySelector<RowData, ?> asyncKey;
     // Later operators need a retraction to equal its row in these columns.
     private final TreeSet<Integer> needed = new TreeSet<>();
     // The needed columns of the right side in which a new match would give a wrong result.
     private final TreeSet<Integer> compared = new TreeSet<>();
     private String stateName;
     private Policy policy = Policy.WARN;
+    private transient AbstractStreamOperator<?> operator;
     private transient EmittedRows emitted;
     private transient MissingMatches missing;
 
+    @SuppressWarnings("unchecked")
     private StoredMatches(PlanNode join, long ttlMs, Optional<ChainHead> head) {
         var left = join.inputs().get(0);
         this.ttlMs = RowIdentity.isKeptByScan(left) ? 0 : ttlMs;
         stateOwner = head.isPresent() ? head.get().step() : join.transformation();
-        keylessLookup = head.isPresent()
-                ? null : (AbstractStreamOperator<?>) OutputFactory.of(stateOwner).operator();
+        asyncKey = head.isPresent()
+                ? null : ((OneInputTransformation<RowData, ?>) stateOwner).getStateKeySelector();
+        isKeyless = head.isEmpty() && asyncKey == null;
         type = join.type();
         leftCount = left.columns().size();
         isTemporal = join.kind().equals("TemporalJoin");
         isOuter = join.joinType().equals("LEFT");
         identity = RowIdentity.repeatedColumns(left).toArray();
         hasKey = RowIdentity.hasKey(left, IntStream.of(identity).boxed().toList());
-    }
-
-    static boolean isPossible(PlanNode join) {
-        return join.kind().equals("TemporalJoin")
-                || OutputFactory.of(join.transformation()).operator() instanceof ProcessOperator;
     }
 
     /** Makes the join store its matches, unless it already does for another sink. */
@@ -99,13 +93,25 @@ final class StoredMatches implements Serializable {
     }
 
     boolean isKeyless() {
-        return keylessLookup != null;
+        return isKeyless;
     }
 
     /** Runs before the join's operator is created. */
     void configure(StreamConfig join) {
-        if (isKeyless()) {
+        if (isKeyless) {
             SubtaskState.enable(join);
+        }
+    }
+
+    void setOperator(AbstractStreamOperator<?> created) {
+        operator = created;
+    }
+
+    /** Not at the first row: an idle subtask must remove outdated matches too. */
+    void openIfKeyless() throws Exception {
+        if (isKeyless) {
+            openState(operator);
+            new SubtaskState(operator).removeOtherKeys(stateName, emitted);
         }
     }
 
@@ -115,6 +121,9 @@ final class StoredMatches implements Serializable {
             openState((AbstractStreamOperator<?>) Fields.read(task, "mainOperator"));
         }
         var joined = output instanceof Joined lookup ? lookup : ofTemporalJoin((RowData) output);
+        if (asyncKey != null) {
+            operator.setCurrentKey(asyncKey.getKey(joined.left()));
+        }
         var kind = joined.left().getRowKind();
         if (kind == RowKind.INSERT || kind == RowKind.UPDATE_AFTER) {
             var rows = joined.rows().call();
@@ -140,7 +149,7 @@ final class StoredMatches implements Serializable {
         var state = owner.getKeyedStateBackend();
         checkState(state != null, "the job's operator chaining differs from that of its table config");
         emitted = new EmittedRows(state, stateName, ttlMs, type, identity, sourceKey(owner), needed);
-        missing = new MissingMatches(owner, stateName, policy, isKeyless());
+        missing = new MissingMatches(owner, stateName, policy, isKeyless);
     }
 
     /** A chained source tells rows apart even if the query does not read their key. */
@@ -164,13 +173,11 @@ final class StoredMatches implements Serializable {
     }
 
     /** Also for a left row without a match, because it may have had one, or may get one. */
-    @SuppressWarnings("unchecked")
-    private void emitForEachLeftRow(Object operator) {
+    private void emitForEachLeftRow(Object planned) {
         if (isTemporal) {
-            Fields.write(operator, "isLeftOuterJoin", true);
+            Fields.write(planned, "isLeftOuterJoin", true);
         } else {
-            var planned = (ProcessFunction<RowData, RowData>) Fields.read(operator, "userFunction");
-            Fields.write(operator, "userFunction", new CollectLookups(planned, new RowDataSerializer(type)));
+            LookupFunctions.install(planned, new RowDataSerializer(type), this);
         }
     }
 
@@ -178,54 +185,5 @@ final class StoredMatches implements Serializable {
     private Joined ofTemporalJoin(RowData row) {
         boolean isPadded = IntStream.range(leftCount, row.getArity()).allMatch(row::isNullAt);
         return new Joined(row, () -> isPadded && !isOuter ? List.of() : List.of(row));
-    }
-
-    /** The join's rows for one left row. They are looked up on demand. */
-    private record Joined(RowData left, Callable<List<RowData>> rows) {}
-
-    private final class CollectLookups extends ProcessFunction<RowData, Joined> {
-        private static final long serialVersionUID = 1;
-
-        private final ProcessFunction<RowData, RowData> planned;
-        private final RowDataSerializer serializer;
-
-        CollectLookups(ProcessFunction<RowData, RowData> planned, RowDataSerializer serializer) {
-            this.planned = planned;
-            this.serializer = serializer;
-        }
-
-        @Override
-        public void open(OpenContext context) throws Exception {
-            planned.setRuntimeContext(getRuntimeContext());
-            planned.open(context);
-            // Not at the first row: an idle subtask must remove outdated matches too.
-            if (isKeyless()) {
-                openState(keylessLookup);
-                new SubtaskState(keylessLookup).removeOtherKeys(stateName, emitted);
-            }
-        }
-
-        @Override
-        public void processElement(RowData left, Context context, Collector<Joined> out) {
-            out.collect(new Joined(left, () -> lookUp(left, context)));
-        }
-
-        @SuppressWarnings({"unchecked", "rawtypes"})
-        private List<RowData> lookUp(RowData left, Context context) throws Exception {
-            var rows = new ArrayList<RowData>();
-            planned.processElement(left, (ProcessFunction.Context) context, new ListCollector<>(rows) {
-                @Override
-                public void collect(RowData row) {
-                    // Flink reuses the row.
-                    super.collect(serializer.toBinaryRow(row).copy());
-                }
-            });
-            return rows;
-        }
-
-        @Override
-        public void close() throws Exception {
-            planned.close();
-        }
     }
 }

@@ -13,8 +13,11 @@ import org.apache.flink.table.data.RowData;
 import org.apache.flink.table.factories.DynamicTableSourceFactory;
 import org.apache.flink.table.functions.AsyncLookupFunction;
 
-/** The connector `async-lookup`, whose row with the key k has n = 10 * k. */
+/** The connector `async-lookup`, whose row with the key k has n = factor * k. */
 public final class AsyncLookupSource implements DynamicTableSourceFactory, LookupTableSource {
+    /** With 0, the table is empty. */
+    static volatile int factor;
+
     @Override
     public LookupRuntimeProvider getLookupRuntimeProvider(LookupContext context) {
         return AsyncLookupFunctionProvider.of(new Lookup());
@@ -57,7 +60,8 @@ public final class AsyncLookupSource implements DynamicTableSourceFactory, Looku
         @Override
         public CompletableFuture<Collection<RowData>> asyncLookup(RowData key) {
             int k = key.getInt(0);
-            return CompletableFuture.supplyAsync(() -> List.of(GenericRowData.of(k, 10 * k)));
+            int n = factor * k;
+            return CompletableFuture.supplyAsync(() -> n == 0 ? List.of() : List.of(GenericRowData.of(k, n)));
         }
     }
 }

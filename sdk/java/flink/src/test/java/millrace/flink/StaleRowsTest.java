@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import java.nio.file.Path;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.table.api.Schema;
@@ -15,6 +16,7 @@ import org.apache.flink.types.Row;
 import org.apache.flink.types.RowKind;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
@@ -35,6 +37,7 @@ class StaleRowsTest extends SqlTestBase {
     @BeforeEach
     void createTables() {
         recreate("orders", "prices", "target");
+        AsyncLookupSource.factor = 10;
         client.transact(put("prices", 1, 100).build());
         client.transact(put("orders", 1, 1).mergeFrom(put("orders", 2, 1).build()).build());
     }
@@ -138,8 +141,32 @@ class StaleRowsTest extends SqlTestBase {
 
     @Test
     void anAsynchronousLookupIsRefusedOnlyIfItNeedsTheOldMatch() throws Exception {
-        assertFails("whose match has changed", () -> plan("o.k, p.n FROM live o" + ASYNC));
+        assertFails("has no keyed state", () -> plan("o.k, p.n FROM live o" + ASYNC));
         repriceAndDelete("o.k, p.n FROM live o LEFT" + ASYNC, "1=10 2=10", "3=10");
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void anAsynchronousLookupRetractsItsOldMatches(boolean isKeyOrdered, @TempDir Path directory)
+            throws Exception {
+        assumeTrue(IS_FLINK_2 || !isKeyOrdered);
+        String insert = (isKeyOrdered ? "target" + REFUSING : "target SELECT ")
+                + "0, SUM(p.n) FROM live o" + ASYNC;
+        String mode = "table.exec.async-lookup.output-mode=ALLOW_UNORDERED";
+        String order = "table.exec.async-lookup.key-ordered-enabled=" + isKeyOrdered;
+        var job = start(tables(mode, order), insert);
+        awaitRows("target", "0=20", job);
+        AsyncLookupSource.factor = 7;
+        client.transact(put("orders", 1, 2).mergeFrom(put("orders", 3, 1).build()).build());
+        awaitRows("target", "0=31", job);
+        String restore = stop(job, directory);
+
+        AsyncLookupSource.factor = 0;
+        client.transact(delete("orders", 1).mergeFrom(delete("orders", 2).build()).build());
+        String parallelism = "parallelism.default=" + (isKeyOrdered ? 3 : 2);
+        job = start(tables(new StreamExecutionEnvironment(job(restore, parallelism)), mode, order), insert);
+        awaitRows("target", "0=7", job);
+        job.cancel().get();
     }
 
     @Test
@@ -156,13 +183,9 @@ class StaleRowsTest extends SqlTestBase {
     }
 
     @Test
-    void onlyFlink2StoresTheMatchOfEachRow() throws Exception {
+    void aLookupWithFlinksOwnStateRetractsEachRowOfOneLookupKey() throws Exception {
         String setting = "table.optimizer.non-deterministic-update.strategy=TRY_RESOLVE";
-        if (IS_FLINK_2) {
-            repriceAndDelete(BY_PRICE, "101=1 102=2", "10=3", setting);
-        } else {
-            assertFails("whose match has changed", () -> plan(BY_PRICE, setting));
-        }
+        repriceAndDelete(BY_PRICE, "101=1 102=2", "10=3", setting);
     }
 
     @ParameterizedTest
