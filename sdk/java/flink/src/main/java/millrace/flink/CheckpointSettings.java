@@ -24,7 +24,10 @@ final class CheckpointSettings {
     }
 
     static void requireAligned(RuntimeContext task) {
-        var job = ((StreamingRuntimeContext) task).getJobConfiguration();
+        requireAligned(((StreamingRuntimeContext) task).getJobConfiguration());
+    }
+
+    static void requireAligned(Configuration job) {
         if (hasCheckpoints(job)) {
             String reason = "or operators would take a checkpoint in the middle of a version";
             require(job, CheckpointingOptions.ENABLE_UNALIGNED, false, reason);

@@ -1,5 +1,6 @@
 package millrace.flink;
 
+import static millrace.flink.MillraceOptions.REPLACED_ID;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static millrace.flink.MillraceOptions.STREAMS;
 
@@ -12,6 +13,7 @@ import java.util.TreeSet;
 import millrace.client.Client;
 import millrace.client.MillraceException;
 import millrace.v1.DescribeStreamResponse;
+import millrace.v1.Schema;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.table.catalog.CatalogBaseTable;
 import org.apache.flink.table.catalog.CatalogDatabase;
@@ -47,6 +49,9 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
     private final Configuration options;
     // Without a table, functions last for the session.
     private final String functionTable;
+    // CREATE OR REPLACE TABLE drops, creates and gets its table. Each call leaves its result for the next.
+    private final ThreadLocal<ObjectPath> dropped = new ThreadLocal<>();
+    private final ThreadLocal<CatalogTable> replacement = new ThreadLocal<>();
     private Client client;
     private StoredFunctions functions;
 
@@ -118,54 +123,44 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
 
     @Override
     public CatalogBaseTable getTable(ObjectPath path) throws TableNotExistException {
+        var replacing = replacement.get();
+        replacement.remove();
+        if (replacing != null && ReplacedTable.isCaller()) {
+            return replacing;
+        }
         var found = describe(path).orElseThrow(() -> new TableNotExistException(getName(), path));
-        var schema = found.getSchema();
-        var columns = org.apache.flink.table.api.Schema.newBuilder();
-        for (var column : schema.getColumnsList()) {
-            var type = ColumnTypes.toFlink(column.getType());
-            columns.column(column.getName(), column.getNotNull() ? type.notNull() : type);
-        }
-        if (schema.getKeyCount() > 0) {
-            columns.primaryKey(schema.getKeyList());
-        }
-        var all = new HashMap<>(options.toMap());
-        all.put(FactoryUtil.CONNECTOR.key(), "millrace");
-        all.put(STREAMS.key(), String.join(";", Lookups.partitions(client, stream(path))));
-        // A table that is created again must not inherit the progress of its sink.
-        all.put(SINK_NAME.key(), stream(path) + "/" + found.getStream().getId());
-        return CatalogTable.newBuilder().schema(columns.build()).options(all).build();
+        var streams = Map.of(STREAMS.key(), String.join(";", Lookups.partitions(client, stream(path))));
+        return define(found, found.getSchema(), streams);
     }
 
     @Override
     public void createTable(ObjectPath path, CatalogBaseTable table, boolean ignoreIfExists)
             throws TableAlreadyExistException {
-        if (tableExists(path)) {
-            if (!ignoreIfExists) {
-                throw new TableAlreadyExistException(getName(), path);
-            }
-            return;
+        boolean isReplaced = path.equals(dropped.get()) && ReplacedTable.isCaller();
+        dropped.remove();
+        var found = describe(path);
+        if (found.isEmpty()) {
+            client.createTyped(stream(path), schemaOf(path, table));
+        } else if (isReplaced) {
+            String id = Long.toString(found.get().getStream().getId());
+            replacement.set(define(found.get(), schemaOf(path, table),
+                    Map.of(STREAMS.key(), stream(path), REPLACED_ID.key(), id)));
+        } else if (!ignoreIfExists) {
+            throw new TableAlreadyExistException(getName(), path);
         }
-        var schema = ((ResolvedCatalogBaseTable<?>) table).getResolvedSchema();
-        if (!(table instanceof CatalogTable plain) || plain.isPartitioned() || !table.getOptions().isEmpty()
-                || !schema.getWatermarkSpecs().isEmpty()
-                || !schema.getColumns().stream().allMatch(column -> column.isPhysical())) {
-            throw new CatalogException("Millrace stores only columns and a key: use CREATE TEMPORARY for "
-                    + path);
-        }
-        var key = schema.getPrimaryKey().map(UniqueConstraint::getColumns).orElse(List.of());
-        var row = (RowType) schema.toPhysicalRowDataType().getLogicalType();
-        client.createTyped(stream(path), ColumnTypes.toSchema(row, key));
     }
 
     @Override
     public void dropTable(ObjectPath path, boolean ignoreIfNotExists) throws TableNotExistException {
         var found = describe(path);
-        if (found.filter(of -> !of.getSchema().getSource().isEmpty() || hasConsumers(of)).isPresent()) {
-            throw new CatalogException(path + " has a source or consumers: use millrace stream delete");
+        if (found.isEmpty() && !ignoreIfNotExists) {
+            throw new TableNotExistException(getName(), path);
+        }
+        found.ifPresent(MillraceCatalog::checkUnused);
+        if (found.isPresent() && ReplacedTable.isCaller()) {
+            dropped.set(path);
         } else if (found.isPresent()) {
             client.deleteStream(stream(path));
-        } else if (!ignoreIfNotExists) {
-            throw new TableNotExistException(getName(), path);
         }
     }
 
@@ -234,6 +229,46 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
         } else if (!functions.write(path, null, true) && !ignoreIfNotExists) {
             throw new FunctionNotExistException(getName(), path);
         }
+    }
+
+    /** A table that is created again must not inherit the progress of its sink. */
+    static String sinkName(String stream, long id) {
+        return stream + "/" + id;
+    }
+
+    static void checkUnused(DescribeStreamResponse table) {
+        if (!table.getSchema().getSource().isEmpty() || hasConsumers(table)) {
+            throw new CatalogException(path(table.getStream().getName())
+                    + " has a source or consumers: use millrace stream delete");
+        }
+    }
+
+    private CatalogTable define(DescribeStreamResponse table, Schema schema, Map<String, String> own) {
+        var columns = org.apache.flink.table.api.Schema.newBuilder();
+        for (var column : schema.getColumnsList()) {
+            var type = ColumnTypes.toFlink(column.getType());
+            columns.column(column.getName(), column.getNotNull() ? type.notNull() : type);
+        }
+        if (schema.getKeyCount() > 0) {
+            columns.primaryKey(schema.getKeyList());
+        }
+        var all = new HashMap<>(options.toMap());
+        all.put(FactoryUtil.CONNECTOR.key(), "millrace");
+        all.put(SINK_NAME.key(), sinkName(table.getStream().getName(), table.getStream().getId()));
+        all.putAll(own);
+        return CatalogTable.newBuilder().schema(columns.build()).options(all).build();
+    }
+
+    private static Schema schemaOf(ObjectPath path, CatalogBaseTable table) {
+        var schema = ((ResolvedCatalogBaseTable<?>) table).getResolvedSchema();
+        if (!(table instanceof CatalogTable plain) || plain.isPartitioned() || !table.getOptions().isEmpty()
+                || !schema.getWatermarkSpecs().isEmpty()
+                || !schema.getColumns().stream().allMatch(column -> column.isPhysical())) {
+            throw new CatalogException("Millrace stores only columns and a key: use CREATE TEMPORARY for "
+                    + path);
+        }
+        var key = schema.getPrimaryKey().map(UniqueConstraint::getColumns).orElse(List.of());
+        return ColumnTypes.toSchema((RowType) schema.toPhysicalRowDataType().getLogicalType(), key);
     }
 
     private Optional<DescribeStreamResponse> describe(ObjectPath path) {

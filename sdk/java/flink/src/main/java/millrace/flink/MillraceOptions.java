@@ -59,6 +59,9 @@ public final class MillraceOptions {
     static final ConfigOption<Boolean> HAS_CHECKPOINTS = flag("internal.has-checkpoints");
     // A batch scan's consumer. Its cursors only keep the input while the scan runs.
     static final ConfigOption<String> TEMPORARY_CONSUMER = text("internal.temporary-consumer");
+    // The catalog sets it for a ReplacedTable.
+    static final ConfigOption<Long> REPLACED_ID =
+            ConfigOptions.key("internal.replaced-id").longType().noDefaultValue();
 
     static final Set<ConfigOption<?>> OPTIONAL = Set.of(
             STREAMS, TIMEOUT, TLS, TLS_CA, TLS_CERT, TLS_KEY, TLS_NAME, USER, PASSWORD,

@@ -69,7 +69,7 @@ public final class MillraceTableFactory implements DynamicTableSourceFactory, Dy
         var options = options(context);
         checkArgument(options.get(STREAMS).size() == 1, "a sink needs exactly one name in streams");
         if (!options.contains(FactoryUtil.FORMAT)) {
-            table.validate();
+            table.validateExcept(MillraceOptions.REPLACED_ID.key());
             checkArgument(!options.contains(KEY_FORMAT), "set format with key.format");
             return TypedSink.plan(options, context.getPhysicalRowDataType(), context.getPrimaryKeyIndexes());
         }

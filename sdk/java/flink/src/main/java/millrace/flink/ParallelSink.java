@@ -1,6 +1,8 @@
 package millrace.flink;
 
 import static millrace.flink.MillraceOptions.BUFFER_BYTES_MAX;
+import static millrace.flink.MillraceOptions.REPLACED_ID;
+import static millrace.flink.MillraceOptions.SINK_NAME;
 import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.IOException;
@@ -44,13 +46,18 @@ record ParallelSink(Configuration options, MutationEncoder encoder, Schema schem
     private static final long WRITER_BYTES_MAX = 16 << 20;
 
     DataStreamSinkProvider provider() {
-        String name = MillraceSink.checkOptions(options);
+        MillraceSink.checkOptions(options);
         return new DataStreamSinkProvider() {
             @Override
             public DataStreamSink<?> consumeDataStream(ProviderContext provider, DataStream<RowData> rows) {
                 StaleRows.prevent(provider, rows, encoder, options);
                 OperatorIds.assign(encoder, rows.getTransformation());
-                var sink = Retractions.enable(rows).sinkTo(ParallelSink.this)
+                var retracted = Retractions.enable(rows);
+                var planned = options.getOptional(REPLACED_ID)
+                        .map(id -> new ReplacedTable(id).replace(ParallelSink.this, provider, rows))
+                        .orElse(ParallelSink.this);
+                String name = planned.options().get(SINK_NAME);
+                var sink = retracted.sinkTo(planned)
                         .name("Millrace " + name).uid("millrace-writer-" + name)
                         .setParallelism(getParallelism().orElse(rows.getParallelism()));
                 // Otherwise a rescaled job would chain differently, which changes the ids of its operators.

@@ -5,7 +5,9 @@ import java.util.List;
 import java.util.Optional;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.apache.flink.api.dag.Transformation;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.table.catalog.ContextResolvedTable;
 import org.apache.flink.table.catalog.UniqueConstraint;
 import org.apache.flink.table.connector.ChangelogMode;
@@ -71,6 +73,15 @@ record PlanNode(Object node) {
 
     ContextResolvedTable table() {
         return get("tableSourceSpec.contextResolvedTable", ContextResolvedTable.class);
+    }
+
+    /** The options of each table that it scans or looks up, also through its inputs. */
+    Stream<Configuration> tableOptions() {
+        var own = Stream.of("tableSourceSpec", "temporalTableSourceSpec.tableSourceSpec")
+                .filter(spec -> has(spec.split("\\.")[0]))
+                .map(spec -> get(spec + ".contextResolvedTable", ContextResolvedTable.class))
+                .map(table -> Configuration.fromMap(table.getResolvedTable().getOptions()));
+        return Stream.concat(own, inputs().stream().flatMap(PlanNode::tableOptions));
     }
 
     /** The names of a scan's key columns, which it need not read. */

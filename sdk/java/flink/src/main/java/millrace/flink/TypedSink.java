@@ -1,5 +1,6 @@
 package millrace.flink;
 
+import static millrace.flink.MillraceOptions.REPLACED_ID;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
@@ -21,7 +22,7 @@ record TypedSink(ParallelSink sink) implements DynamicTableSink {
         var schema = ColumnTypes.toSchema(row, keyType.getFieldNames()).toBuilder().setIsTyped(true).build();
         long id;
         try (var client = MillraceOptions.connect(options)) {
-            var found = Lookups.describe(client, name);
+            var found = Lookups.describe(client, name).filter(table -> !options.contains(REPLACED_ID));
             schema = found.map(DescribeStreamResponse::getSchema).orElse(schema);
             id = found.map(of -> of.getStream().getId()).orElse(BoundTable.UNKNOWN_ID);
         }
