@@ -93,6 +93,13 @@ record PlanNode(Object node) {
         return get(has("joinSpec") ? "joinSpec.joinType" : "joinType", Enum.class).name();
     }
 
+    /** Whether it is an asynchronous lookup that keeps only each key's rows in order. */
+    boolean isKeyOrdered() {
+        Object options = has("asyncLookupOptions") ? get("asyncLookupOptions", Object.class) : null;
+        return options != null && Fields.has(options, "keyOrdered")
+                && (Boolean) Fields.read(options, "keyOrdered");
+    }
+
     ScanTableSource source() {
         return get("tableSourceSpec.tableSource", ScanTableSource.class);
     }

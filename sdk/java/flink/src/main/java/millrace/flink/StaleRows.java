@@ -183,7 +183,9 @@ final class StaleRows {
         var left = join.inputs().get(0);
         boolean emitsOneRow = join.joinType().equals("LEFT")
                 && (join.kind().equals("TemporalJoin") || join.is("lookupKeyContainsPrimaryKey"));
-        boolean needsMatch = !emitsOneRow || needed.stream().anyMatch(of -> of >= left.columns().size());
+        // Only the stored matches keep a key-ordered lookup from repeating rows after a restore.
+        boolean needsMatch = !emitsOneRow || join.isKeyOrdered()
+                || needed.stream().anyMatch(of -> of >= left.columns().size());
         // Flink 1.20 lacks the field. It stores one match for all rows with the same lookup key.
         boolean storesMatch = join.is("upsertMaterialize") && join.has("inputUpsertKey");
         if (!needsMatch || storesMatch || join.isInsertOnly()) {

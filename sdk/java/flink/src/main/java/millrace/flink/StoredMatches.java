@@ -11,6 +11,7 @@ import java.util.TreeSet;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
+import org.apache.flink.api.common.state.State;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.api.java.functions.KeySelector;
 import org.apache.flink.configuration.ReadableConfig;
@@ -41,7 +42,7 @@ final class StoredMatches implements Serializable {
     private final boolean hasKey;
     private final transient Transformation<?> stateOwner;
     private final boolean isKeyless;
-    // Of an asynchronous lookup with keyed state, which emits a row after its key has changed. Or null.
+    // Of a key-ordered asynchronous lookup, which emits a row after the current key has changed. Or null.
     private final KeySelector<RowData, ?> asyncKey;
     // Later operators need a retraction to equal its row in these columns.
     private final TreeSet<Integer> needed = new TreeSet<>();
@@ -123,6 +124,9 @@ final class StoredMatches implements Serializable {
         var joined = output instanceof Joined lookup ? lookup : ofTemporalJoin((RowData) output);
         if (asyncKey != null) {
             operator.setCurrentKey(asyncKey.getKey(joined.left()));
+            // Flink stores a key's pending rows at a checkpoint, and never removes them. A restore would
+            // repeat them.
+            ((State) Fields.read(operator, "recoveredStreamElements")).clear();
         }
         var kind = joined.left().getRowKind();
         if (kind == RowKind.INSERT || kind == RowKind.UPDATE_AFTER) {

@@ -4,6 +4,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.table.connector.source.DynamicTableSource;
 import org.apache.flink.table.connector.source.LookupTableSource;
@@ -17,6 +18,7 @@ import org.apache.flink.table.functions.AsyncLookupFunction;
 public final class AsyncLookupSource implements DynamicTableSourceFactory, LookupTableSource {
     /** With 0, the table is empty. */
     static volatile int factor;
+    static volatile long delayMs;
 
     @Override
     public LookupRuntimeProvider getLookupRuntimeProvider(LookupContext context) {
@@ -61,7 +63,8 @@ public final class AsyncLookupSource implements DynamicTableSourceFactory, Looku
         public CompletableFuture<Collection<RowData>> asyncLookup(RowData key) {
             int k = key.getInt(0);
             int n = factor * k;
-            return CompletableFuture.supplyAsync(() -> n == 0 ? List.of() : List.of(GenericRowData.of(k, n)));
+            return CompletableFuture.supplyAsync(() -> n == 0 ? List.of() : List.of(GenericRowData.of(k, n)),
+                    CompletableFuture.delayedExecutor(delayMs, TimeUnit.MILLISECONDS));
         }
     }
 }

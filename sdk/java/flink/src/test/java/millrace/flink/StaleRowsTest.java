@@ -31,6 +31,8 @@ class StaleRowsTest extends SqlTestBase {
     private static final String BY_PRICE = "COALESCE(p.n, 0) + o.k, o.k FROM live o LEFT" + LOOKUP;
     private static final String REFUSING = " /*+ OPTIONS('sink.refuse-stale-rows' = 'true') */ SELECT ";
     private static final String ACCEPTING = REFUSING.replace("true", "false");
+    private static final String UNORDERED = "table.exec.async-lookup.output-mode=ALLOW_UNORDERED";
+    private static final String KEY_ORDERED = "table.exec.async-lookup.key-ordered-enabled=";
     private static final String TTL = "table.exec.state.ttl=1h";
     private static final String EXPIRES = "forgets them after its state's TTL";
 
@@ -38,6 +40,7 @@ class StaleRowsTest extends SqlTestBase {
     void createTables() {
         recreate("orders", "prices", "target");
         AsyncLookupSource.factor = 10;
+        AsyncLookupSource.delayMs = 0;
         client.transact(put("prices", 1, 100).build());
         client.transact(put("orders", 1, 1).mergeFrom(put("orders", 2, 1).build()).build());
     }
@@ -152,9 +155,8 @@ class StaleRowsTest extends SqlTestBase {
         assumeTrue(IS_FLINK_2 || !isKeyOrdered);
         String insert = (isKeyOrdered ? "target" + REFUSING : "target SELECT ")
                 + "0, SUM(p.n) FROM live o" + ASYNC;
-        String mode = "table.exec.async-lookup.output-mode=ALLOW_UNORDERED";
-        String order = "table.exec.async-lookup.key-ordered-enabled=" + isKeyOrdered;
-        var job = start(tables(mode, order), insert);
+        String order = KEY_ORDERED + isKeyOrdered;
+        var job = start(tables(UNORDERED, order), insert);
         awaitRows("target", "0=20", job);
         AsyncLookupSource.factor = 7;
         client.transact(put("orders", 1, 2).mergeFrom(put("orders", 3, 1).build()).build());
@@ -164,9 +166,25 @@ class StaleRowsTest extends SqlTestBase {
         AsyncLookupSource.factor = 0;
         client.transact(delete("orders", 1).mergeFrom(delete("orders", 2).build()).build());
         String parallelism = "parallelism.default=" + (isKeyOrdered ? 3 : 2);
-        job = start(tables(new StreamExecutionEnvironment(job(restore, parallelism)), mode, order), insert);
+        var restored = new StreamExecutionEnvironment(job(restore, parallelism));
+        job = start(tables(restored, UNORDERED, order), insert);
         awaitRows("target", "0=7", job);
         job.cancel().get();
+    }
+
+    @Test
+    void aKeyOrderedLookupRepeatsNoRowThatSpannedACheckpoint(@TempDir Path directory) throws Exception {
+        assumeTrue(IS_FLINK_2);
+        AsyncLookupSource.delayMs = 1000;
+        String insert = "target SELECT 0, SUM(o.n) FROM live o LEFT" + ASYNC;
+        var job = start(tables(UNORDERED, KEY_ORDERED + true), insert);
+        awaitRows("target", "0=2", job);
+        var restored = new StreamExecutionEnvironment(job(stop(job, directory)));
+        client.transact(put("orders", 3, 100).build());
+        job = start(tables(restored, UNORDERED, KEY_ORDERED + true), insert);
+        awaitRows("target", "0=102", job);
+        stop(job, directory);
+        assertEquals("0=102", rows("target"));
     }
 
     @Test
