@@ -155,6 +155,8 @@ async fn report(
     let lag = |(stream, ResumePoint { offset, is_refused })| {
         let (topic, partition) = state.partition_of(stream)?;
         let range = round.get(&stream)?.as_ref().ok()?;
+        // A refused consumer may commit its old offset again.
+        let is_refused = is_refused || state.check_not_reset(range, offset).is_err();
         let next = match is_refused {
             true => range.start,
             false => range.offsets.locate(offset).unwrap_or_default(),

@@ -128,11 +128,13 @@ fn no_offset_of_a_replaced_table_is_valid_in_the_new_one() {
         for consumer in &earlier {
             assert_eq!(Consumer::clone(consumer).read(&mut wire), refused);
         }
-        if !earlier.is_empty() {
+        if let Some(&Consumer { position: old_offset, .. }) = earlier.last() {
             let mut of_group =
                 Consumer { position: committed_offset(&mut wire), ..Consumer::default() };
             assert_eq!(of_group.read(&mut wire), refused);
             // The truncate and three rows.
+            assert_eq!(group_lag(&node), (4, true));
+            assert_eq!(wire.commit_offset("t", old_offset), 0);
             assert_eq!(group_lag(&node), (4, true));
         }
         let mut consumer = Consumer::default();

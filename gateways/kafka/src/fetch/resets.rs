@@ -26,7 +26,7 @@ impl State {
         self.is_table(stream) && self.catalog.unaccepted_forks().next().is_some()
     }
 
-    pub(super) fn check_not_reset(&self, range: &Range, kafka_offset: i64) -> Result<()> {
+    pub(crate) fn check_not_reset(&self, range: &Range, kafka_offset: i64) -> Result<()> {
         let (table, offsets) = (range.state.stream, &range.offsets);
         if kafka_offset == REFUSED_OFFSET {
             let name = self.catalog.name(table).unwrap_or_default();
