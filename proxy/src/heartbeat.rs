@@ -40,6 +40,7 @@ impl Proxy {
             return;
         }
         self.resend_overdue(cx);
+        self.tell_backlog(cx);
         self.tell_stall(cx);
         self.tell_degraded(cx);
         self.settle_again(cx);

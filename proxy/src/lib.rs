@@ -38,6 +38,7 @@
 //! | `full_disk` | the transactions that a full disk admits |
 //! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
 //! | `resend` | retransmitting a batch's requests |
+//! | `backlog` | the bytes that the other proxies have in flight |
 //! | `stall` | reporting a role that blocks the pipeline to the leader |
 //! | `degraded` | reporting a slow or full log server to the leader |
 //! | `status` | a snapshot of the proxy's state, for operators |
@@ -64,6 +65,7 @@
 mod admission;
 mod announce;
 mod audit;
+mod backlog;
 mod batch;
 mod blocks;
 mod catalog;
@@ -183,6 +185,7 @@ pub struct Proxy {
     stall_told_at: Time,
     /// When the oldest batch last waited for a link or an earlier version.
     queued_at: Time,
+    backlogs: backlog::Backlogs,
     degraded: degraded::Window,
     stats: CommitStats,
     catalog: CatalogView,
@@ -236,6 +239,7 @@ impl Proxy {
             announcements: Announcements::default(),
             reads: ReadVersions::default(),
             stall_told_at: Time::ZERO,
+            backlogs: Default::default(),
             degraded: degraded::Window::default(),
             stats: CommitStats::default(),
             catalog: CatalogView::new(plan),
@@ -358,6 +362,9 @@ impl Proxy {
             Message::DurableWithoutReaders(full) => self.handle_durable(cx, from, full.0, false),
             Message::Confirmed(confirmed) => self.handle_confirmed(cx, from, confirmed),
             Message::CommitProbeReply(reply) => self.handle_probe_reply(from, reply),
+            Message::ProxyBacklog(backlog) if self.plan.proxies.contains(&from) => {
+                self.backlogs.note(cx.now, from, backlog)
+            }
             Message::Pulled(pulled) => self.handle_pulled(cx, from, &pulled),
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Serve(serve) if from == self.plan.leader => {

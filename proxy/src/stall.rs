@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A slow link is no stall. So the time counts from when [probes](crate::resend) have shown a batch's
-//! arrival, and its turn has come. Until then, the proxy of an earlier version would report the stall.
+//! arrival and its turn has come, or from when all [bytes in flight](crate::backlog) should have arrived.
 //!
 //! A log server whose full disk has no room for the batch is reported too. The trim that would free space is
 //! queued after that batch, so the next epoch has to continue without that log server.
@@ -27,7 +27,8 @@ impl Proxy {
     /// Reports the roles that block the oldest batch to the leader, at most once per `stall_ms`.
     pub(crate) fn tell_stall(&mut self, cx: &mut Cx<'_>) {
         let patience = Duration::from_millis(cx.knobs.stall_ms);
-        if self.batches.front().is_some_and(|oldest| self.is_queued(cx, oldest)) {
+        self.backlogs.expire(cx.now, patience);
+        if self.batches.front().is_some_and(|oldest| self.is_queued(cx.now, oldest, patience)) {
             self.queued_at = cx.now;
         }
         let is_early = cx.now.since(self.stall_told_at.max(self.queued_at)) < patience;
@@ -41,19 +42,17 @@ impl Proxy {
         }
     }
 
-    /// Whether the oldest batch may be waiting for bytes on a link, its own or those of an earlier version.
-    fn is_queued(&self, cx: &Cx<'_>, oldest: &Batch) -> bool {
+    /// Whether the oldest batch may be waiting for bytes on a link, its own or another proxy's.
+    fn is_queued(&self, now: Time, oldest: &Batch, patience: Duration) -> bool {
         let Some(pair) = oldest.pair else { return false };
         let has_turn = self.known_committed.max(self.catalog.through()) >= pair.previous;
-        let waited = cx.now.since(oldest.since.max(self.replied_at));
-        // Another proxy's bytes can be ahead of a request, or of its response.
-        let shares_links = self.plan.proxies.len() > 1;
-        let bytes_ahead = match has_turn {
-            true if oldest.arrived_at.is_some() => 0,
-            true if !shares_links => self.batches.iter().map(Batch::bytes).sum(),
-            _ => cx.knobs.transaction_bytes_max,
-        };
-        waited < transfer_time_max(bytes_ahead)
+        let waited = now.since(oldest.since.max(self.replied_at).max(self.backlogs.changed_at()));
+        let transfer = transfer_time_max(self.bytes_in_flight() + self.backlogs.bytes());
+        match has_turn {
+            true => oldest.arrived_at.is_none() && waited < transfer,
+            // The leader moves the first proxy that reports, which should be the one of the earlier version.
+            false => waited < transfer + patience,
+        }
     }
 
     /// The roles that have kept the oldest batch waiting for longer than `patience`.

@@ -35,6 +35,15 @@ pub struct NodeHeartbeat {
     pub cluster: Option<ClusterId>,
 }
 
+/// Proxy to the other proxies, while its oldest batch is overdue (protocol 17).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ProxyBacklog {
+    /// The number of that batch.
+    pub oldest: u64,
+    /// The size of all its batches in flight.
+    pub bytes: u64,
+}
+
 /// Any role to a node. The reply shows that everything sent earlier on the commit lane has arrived or is
 /// lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]

@@ -17,6 +17,7 @@
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
 //! proxy   --Stalled, Degraded--> leader
+//! proxy   --ProxyBacklog--> proxy
 //! log     --LockSource, LogDamaged--> leader
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
@@ -87,6 +88,8 @@ pub use deletions::{VersionReplyWithDeletions, VersionRequestWithDeletions};
 pub use kafka_commit::KafkaCommit;
 #[doc(hidden)]
 pub use ledger::{LedgerExcerpt, ReadLedger};
+#[doc(hidden)]
+pub use link::ProxyBacklog;
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
 pub use moves::{MoveCopy, MovePoll, MoveReport};
 #[doc(hidden)]
@@ -291,6 +294,7 @@ messages! {
     222 Reserved Commit,
     223 EndReservation Commit,
     224 RepeatCommit Commit boxed,
+    225 ProxyBacklog Control,
 }
 
 impl Message {

@@ -364,33 +364,6 @@ fn a_locked_log_server_ends_the_epoch_for_its_proxies() {
 }
 
 #[test]
-fn a_role_that_lives_and_does_nothing_is_reported_to_the_leader() {
-    let stalls = |world: &World| -> Vec<Vec<Endpoint>> {
-        let told = world.told.iter().filter(|(_, to, _)| *to == world.plan.leader);
-        told.filter_map(|(_, _, message)| match message {
-            Message::Stalled(stalled) => Some(stalled.waits_for.clone()),
-            _ => None,
-        })
-        .collect()
-    };
-    let resolver = endpoint(10, Role::Resolver(0));
-    let sequencer = endpoint(1, Role::Sequencer);
-    let cases = [("VersionRequest", sequencer), ("Resolve", resolver), ("Push", log_server(1))];
-    for (cut, silent) in cases {
-        let knobs = Knobs { stall_ms: 400, ..Knobs::small() };
-        let mut world = World::serving(plan(1, &[""], 2, 2), knobs, CALM, 3);
-        world.run_for(2000);
-        assert_eq!(stalls(&world), Vec::<Vec<Endpoint>>::new(), "all is well before {cut}");
-        world.cut = vec![(None, Some(silent), cut)];
-        world.send(client(0), 0, append(1, "x"));
-        world.run_for(390);
-        assert_eq!(stalls(&world), Vec::<Vec<Endpoint>>::new(), "{cut} is early");
-        world.run_for(300);
-        assert_eq!(stalls(&world), [[silent]], "{cut}: once, not at every tick");
-    }
-}
-
-#[test]
 fn when_the_epoch_ends_everything_without_a_version_hears_of_it() {
     let knobs = Knobs { batches_in_flight_max: 1, ..Knobs::small() };
     let mut world = World::serving(one(), knobs, CALM, 1);

@@ -10,6 +10,7 @@ mod log;
 mod outcomes;
 mod random;
 mod schemas;
+mod stalls;
 mod tables;
 mod uploads;
 

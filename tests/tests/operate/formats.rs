@@ -28,6 +28,7 @@ const FRAMES_14: &[u8] = include_bytes!("../../data/formats/protocol-14");
 const REGISTER_8: &[u8] = include_bytes!("../../data/formats/register-8");
 const FRAMES_17: &[u8] = include_bytes!("../../data/formats/protocol-17");
 const REQUESTS_17: &[u8] = include_bytes!("../../data/formats/protocol-17-requests");
+const BACKLOG_17: &[u8] = include_bytes!("../../data/formats/protocol-17-backlog");
 const PEER: Peer = Peer { node: NodeId(1), incarnation: Incarnation(2) };
 
 #[test]
@@ -305,6 +306,12 @@ fn the_requests_of_protocol_17_are_frozen() {
         RepeatCommit { request: repeated, earlier: RequestId(6) }.into(),
     ];
     assert_eq!(frames(all, 17), REQUESTS_17);
+}
+
+#[test]
+fn the_backlog_of_protocol_17_is_frozen() {
+    let backlog = common::message::ProxyBacklog { oldest: 7, bytes: 8 };
+    assert_eq!(frames([backlog.into()], 17), BACKLOG_17);
 }
 
 /// Encodes messages of one protocol version, and checks that they decode to themselves.
