@@ -48,6 +48,11 @@ impl RegisterClient {
         self.ask(cx, RegisterOp::Cas { expect: self.revision, value: state.encode() });
     }
 
+    /// A repair's write may outlast the epoch, and then competes with this leader's claim.
+    pub(super) const fn note_repair(&mut self, expected: Revision) {
+        self.expected = Some(expected);
+    }
+
     pub(super) fn read(&mut self, cx: &mut Cx<'_>) {
         self.published_before_read = self.published;
         self.ask(cx, RegisterOp::Read);

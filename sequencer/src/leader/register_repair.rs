@@ -154,6 +154,7 @@ impl Leader {
             ..self.cluster.state().clone()
         };
         let write = RegisterOp::Cas { expect: *expect, value: state.encode() };
+        self.register.note_repair(*expect);
         self.repair.is_write_open = true;
         self.repair.ask(cx, write, Step::Writing);
     }

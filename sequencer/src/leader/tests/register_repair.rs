@@ -57,3 +57,19 @@ fn an_indeterminate_repair_is_written_again() {
         );
     }
 }
+
+#[test]
+fn a_leader_that_loses_its_claim_to_its_own_late_repair_follows_nobody() {
+    let mut world = with_rival();
+    world.run(None);
+    serve_alone(&mut world);
+    world.register = (Revision(10), Bytes::new());
+    world.fates = vec![("cas", Fate::Unsure), ("cas", Fate::Late)];
+    (0..2).for_each(|_| probe(&mut world));
+    assert!(world.late_write.is_some());
+    for output in world.drive(|leader, cx| leader.recover(cx, "node_silent")) {
+        world.answer(output).into_iter().for_each(|event| world.run(Some(event)));
+    }
+    assert_eq!(world.leader.status().cause, "register_lost");
+    assert!(!world.phases().contains(&"following"), "{:?}", world.phases());
+}
