@@ -24,18 +24,18 @@ final class LookupFunctions implements Serializable {
 
     private final RichFunction planned;
     private final RowDataSerializer serializer;
-    private final StoredMatches matches;
+    private final OutputFactory join;
 
-    private LookupFunctions(RichFunction planned, RowDataSerializer serializer, StoredMatches matches) {
+    private LookupFunctions(RichFunction planned, RowDataSerializer serializer, OutputFactory join) {
         this.planned = planned;
         this.serializer = serializer;
-        this.matches = matches;
+        this.join = join;
     }
 
-    /** @param operator the factory, if the lookup is asynchronous */
-    static void install(Object operator, RowDataSerializer serializer, StoredMatches matches) {
+    static void install(OutputFactory join, RowDataSerializer serializer) {
+        Object operator = join.operator();
         String field = Fields.has(operator, "asyncFunction") ? "asyncFunction" : "userFunction";
-        var lookup = new LookupFunctions((RichFunction) Fields.read(operator, field), serializer, matches);
+        var lookup = new LookupFunctions((RichFunction) Fields.read(operator, field), serializer, join);
         if (lookup.planned instanceof ProcessFunction) {
             Fields.write(operator, field, lookup.new Plain());
         } else if (lookup.planned instanceof KeyedProcessFunction) {
@@ -48,21 +48,19 @@ final class LookupFunctions implements Serializable {
     private void openPlanned(RuntimeContext runtime, OpenContext context) throws Exception {
         planned.setRuntimeContext(runtime);
         planned.open(context);
-        matches.openIfKeyless();
+        join.matches.openIfKeyless(join.created());
     }
 
-    private Joined onDemand(RowData left, ThrowingConsumer<Collector<RowData>, Exception> lookUp) {
-        return new Joined(left, () -> {
-            var rows = new ArrayList<RowData>();
-            lookUp.accept(new ListCollector<>(rows) {
-                @Override
-                public void collect(RowData row) {
-                    // Flink reuses the row.
-                    super.collect(serializer.toBinaryRow(row).copy());
-                }
-            });
-            return rows;
+    private List<RowData> collect(ThrowingConsumer<Collector<RowData>, Exception> lookUp) throws Exception {
+        var rows = new ArrayList<RowData>();
+        lookUp.accept(new ListCollector<>(rows) {
+            @Override
+            public void collect(RowData row) {
+                // Flink reuses the row.
+                super.collect(serializer.toBinaryRow(row).copy());
+            }
         });
+        return rows;
     }
 
     private final class Plain extends ProcessFunction<RowData, Joined> {
@@ -77,7 +75,7 @@ final class LookupFunctions implements Serializable {
         @SuppressWarnings({"unchecked", "rawtypes"})
         public void processElement(RowData left, Context context, Collector<Joined> out) {
             var function = (ProcessFunction) planned;
-            out.collect(onDemand(left, rows -> function.processElement(left, context, rows)));
+            out.collect(new Joined(left, () -> collect(to -> function.processElement(left, context, to))));
         }
 
         @Override
@@ -97,9 +95,10 @@ final class LookupFunctions implements Serializable {
 
         @Override
         @SuppressWarnings({"unchecked", "rawtypes"})
-        public void processElement(RowData left, Context context, Collector<Joined> out) {
-            var function = (KeyedProcessFunction) planned;
-            out.collect(onDemand(left, rows -> function.processElement(left, context, rows)));
+        public void processElement(RowData left, Context context, Collector<Joined> out) throws Exception {
+            // Not on demand, because a retraction removes Flink's stored match.
+            var rows = collect(to -> ((KeyedProcessFunction) planned).processElement(left, context, to));
+            out.collect(new Joined(left, () -> rows));
         }
 
         @Override

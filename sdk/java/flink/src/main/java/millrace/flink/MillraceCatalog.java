@@ -49,9 +49,8 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
     private final Configuration options;
     // Without a table, functions last for the session.
     private final String functionTable;
-    // CREATE OR REPLACE TABLE drops, creates and gets its table. Each call leaves its result for the next.
-    private final ThreadLocal<ObjectPath> dropped = new ThreadLocal<>();
-    private final ThreadLocal<CatalogTable> replacement = new ThreadLocal<>();
+    // CREATE OR REPLACE TABLE gets the table that it has just created, which does not exist yet.
+    private final ThreadLocal<Map<ObjectPath, CatalogTable>> replacement = ThreadLocal.withInitial(Map::of);
     private Client client;
     private StoredFunctions functions;
 
@@ -123,10 +122,10 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
 
     @Override
     public CatalogBaseTable getTable(ObjectPath path) throws TableNotExistException {
-        var replacing = replacement.get();
-        replacement.remove();
-        if (replacing != null && ReplacedTable.isCaller()) {
-            return replacing;
+        if (!ReplacedTable.isCaller()) {
+            replacement.remove();
+        } else if (replacement.get().containsKey(path)) {
+            return replacement.get().get(path);
         }
         var found = describe(path).orElseThrow(() -> new TableNotExistException(getName(), path));
         var streams = Map.of(STREAMS.key(), String.join(";", Lookups.partitions(client, stream(path))));
@@ -136,15 +135,14 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
     @Override
     public void createTable(ObjectPath path, CatalogBaseTable table, boolean ignoreIfExists)
             throws TableAlreadyExistException {
-        boolean isReplaced = path.equals(dropped.get()) && ReplacedTable.isCaller();
-        dropped.remove();
+        replacement.remove();
         var found = describe(path);
         if (found.isEmpty()) {
             client.createTyped(stream(path), schemaOf(path, table));
-        } else if (isReplaced) {
+        } else if (ReplacedTable.isCaller()) {
             String id = Long.toString(found.get().getStream().getId());
-            replacement.set(define(found.get(), schemaOf(path, table),
-                    Map.of(STREAMS.key(), stream(path), REPLACED_ID.key(), id)));
+            var own = Map.of(STREAMS.key(), stream(path), REPLACED_ID.key(), id);
+            replacement.set(Map.of(path, define(found.get(), schemaOf(path, table), own)));
         } else if (!ignoreIfExists) {
             throw new TableAlreadyExistException(getName(), path);
         }
@@ -157,9 +155,7 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
             throw new TableNotExistException(getName(), path);
         }
         found.ifPresent(MillraceCatalog::checkUnused);
-        if (found.isPresent() && ReplacedTable.isCaller()) {
-            dropped.set(path);
-        } else if (found.isPresent()) {
+        if (found.isPresent() && !ReplacedTable.isCaller()) {
             client.deleteStream(stream(path));
         }
     }

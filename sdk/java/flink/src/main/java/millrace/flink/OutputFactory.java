@@ -31,9 +31,12 @@ final class OutputFactory implements InvocationHandler, Serializable {
     OutputTag<RowData> tag;
     /** If set, the operator is a join whose retractions it corrects. */
     StoredMatches matches;
+    /** Set if the operator is such a lookup. */
+    KeyOrderedLookup keyOrdered;
     /** The names of the states that chained joins have added to the operator. */
     final HashSet<String> stateNames = new HashSet<>();
     private final StreamOperatorFactory<?> planned;
+    private transient AbstractStreamOperator<?> created;
 
     private OutputFactory(StreamOperatorFactory<?> planned) {
         this.planned = planned;
@@ -65,14 +68,20 @@ final class OutputFactory implements InvocationHandler, Serializable {
     @Override
     @SuppressWarnings("unchecked")
     public Object invoke(Object self, Method method, Object[] arguments) throws Throwable {
-        if (!method.getName().equals("createStreamOperator") || tag == null && matches == null) {
+        boolean isJoin = matches != null || keyOrdered != null;
+        if (!method.getName().equals("createStreamOperator") || tag == null && !isJoin) {
             return call(planned, method, arguments);
         }
         Object operator = call(planned, method, intercept((StreamOperatorParameters<RowData>) arguments[0]));
-        if (matches != null) {
-            matches.setOperator((AbstractStreamOperator<?>) operator);
+        if (isJoin) {
+            created = (AbstractStreamOperator<?>) operator;
         }
         return operator;
+    }
+
+    /** The running operator of a join. */
+    AbstractStreamOperator<?> created() {
+        return created;
     }
 
     @SuppressWarnings("unchecked")
@@ -93,6 +102,9 @@ final class OutputFactory implements InvocationHandler, Serializable {
         var output = parameters.getOutput();
         if (!method.getName().equals("collect") || !(arguments[0] instanceof StreamRecord<?> record)) {
             return call(output, method, arguments);
+        }
+        if (keyOrdered != null) {
+            keyOrdered.noteOutput(created, record.getValue());
         }
         if (matches == null) {
             emit(output, record.replace((RowData) record.getValue()));

@@ -13,6 +13,7 @@ import org.apache.flink.table.catalog.UniqueConstraint;
 import org.apache.flink.table.connector.ChangelogMode;
 import org.apache.flink.table.connector.ProviderContext;
 import org.apache.flink.table.connector.source.ScanTableSource;
+import org.apache.flink.table.factories.FactoryUtil;
 import org.apache.flink.table.types.logical.RowType;
 import org.apache.flink.types.RowKind;
 
@@ -23,6 +24,7 @@ import org.apache.flink.types.RowKind;
 record PlanNode(Object node) {
     // Matches string literals too, to skip them.
     private static final Pattern COLUMN = Pattern.compile("'[^']*'|\\$(\\d+)");
+    private static final String LOOKED_UP = "temporalTableSourceSpec";
 
     /** The context is a lambda that has captured the sink's node. */
     static PlanNode ofSink(ProviderContext context) {
@@ -75,13 +77,18 @@ record PlanNode(Object node) {
         return get("tableSourceSpec.contextResolvedTable", ContextResolvedTable.class);
     }
 
-    /** The options of each table that it scans or looks up, also through its inputs. */
-    Stream<Configuration> tableOptions() {
-        var own = Stream.of("tableSourceSpec", "temporalTableSourceSpec.tableSourceSpec")
-                .filter(spec -> has(spec.split("\\.")[0]))
-                .map(spec -> get(spec + ".contextResolvedTable", ContextResolvedTable.class))
-                .map(table -> Configuration.fromMap(table.getResolvedTable().getOptions()));
-        return Stream.concat(own, inputs().stream().flatMap(PlanNode::tableOptions));
+    /** The options of each Millrace table that it looks up, also through its inputs. */
+    Stream<Configuration> lookups() {
+        var earlier = inputs().stream().flatMap(PlanNode::lookups);
+        // A legacy source has none.
+        Object spec = has(LOOKED_UP) ? get(LOOKED_UP + ".tableSourceSpec", Object.class) : null;
+        if (spec == null) {
+            return earlier;
+        }
+        var table = (ContextResolvedTable) Fields.read(spec, "contextResolvedTable");
+        var own = Stream.of(table.getResolvedTable().getOptions())
+                .filter(options -> "millrace".equals(options.get(FactoryUtil.CONNECTOR.key())));
+        return Stream.concat(earlier, own.map(Configuration::fromMap));
     }
 
     /** The names of a scan's key columns, which it need not read. */
@@ -91,13 +98,6 @@ record PlanNode(Object node) {
 
     String joinType() {
         return get(has("joinSpec") ? "joinSpec.joinType" : "joinType", Enum.class).name();
-    }
-
-    /** Whether it is an asynchronous lookup that keeps only each key's rows in order. */
-    boolean isKeyOrdered() {
-        Object options = has("asyncLookupOptions") ? get("asyncLookupOptions", Object.class) : null;
-        return options != null && Fields.has(options, "keyOrdered")
-                && (Boolean) Fields.read(options, "keyOrdered");
     }
 
     ScanTableSource source() {

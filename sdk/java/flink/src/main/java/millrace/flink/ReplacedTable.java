@@ -1,12 +1,12 @@
 package millrace.flink;
 
-import static millrace.flink.MillraceOptions.ADDRESSES;
 import static millrace.flink.MillraceOptions.PREFIX;
 import static millrace.flink.MillraceOptions.SINK_NAME;
 import static millrace.flink.MillraceOptions.STREAMS;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
-import java.util.Collections;
+import java.util.stream.Stream;
+import millrace.client.Client;
 import millrace.v1.Schema;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.streaming.api.datastream.DataStream;
@@ -19,9 +19,10 @@ import org.apache.flink.table.connector.ProviderContext;
 record ReplacedTable(long id) {
     /** Whether that statement is calling the catalog. Flink's interface does not say. */
     static boolean isCaller() {
-        return StackWalker.getInstance().walk(frames -> frames.anyMatch(frame ->
+        var stack = StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE);
+        return stack.walk(frames -> frames.anyMatch(frame ->
                 frame.getMethodName().equals("getModifyOperation")
-                        && frame.getClassName().endsWith(".TableEnvironmentImpl")));
+                        && frame.getDescriptor().contains("/ReplaceTableAsOperation;")));
     }
 
     /** Replaces it unless the job is bound to fail. Returns the sink of the new table. */
@@ -31,9 +32,12 @@ record ReplacedTable(long id) {
         CheckpointSettings.requireForSink(job);
         CheckpointSettings.requireAligned(job);
         checkKey(sink.schema());
-        checkArgument(PlanNode.ofSink(context).tableOptions().noneMatch(read -> isRead(sink.options(), read)),
-                "the query reads %s, so replacing that table would lose its rows: write another one", name);
+        var sources = Stream.concat(
+                Scan.before(rows.getTransformation()).stream().map(Scan::options),
+                PlanNode.ofSink(context).lookups());
         try (var client = MillraceOptions.connect(sink.options())) {
+            checkArgument(sources.noneMatch(source -> selects(source, name) && isSameCluster(client, source)),
+                    "the query reads %s, so replacing it would lose its rows: write another table", name);
             var found = Lookups.describe(client, name).filter(table -> table.getStream().getId() == id);
             checkArgument(found.isPresent(), "%s was dropped meanwhile", name);
             MillraceCatalog.checkUnused(found.get());
@@ -53,10 +57,17 @@ record ReplacedTable(long id) {
         }
     }
 
-    private static boolean isRead(Configuration sink, Configuration source) {
-        String name = sink.get(STREAMS).get(0);
-        return !Collections.disjoint(sink.get(ADDRESSES), source.get(ADDRESSES))
-                && (source.get(STREAMS).contains(name)
-                        || source.getOptional(PREFIX).filter(name::startsWith).isPresent());
+    private static boolean selects(Configuration source, String name) {
+        return source.get(STREAMS).contains(name)
+                || source.getOptional(PREFIX).filter(name::startsWith).isPresent();
+    }
+
+    /** Its addresses may differ, and the API shows no cluster id. Two clusters' versions are unrelated. */
+    private static boolean isSameCluster(Client own, Configuration source) {
+        try (var other = MillraceOptions.connect(source)) {
+            long before = Lookups.latestVersion(own);
+            long between = Lookups.latestVersion(other);
+            return before <= between && between <= Lookups.latestVersion(own);
+        }
     }
 }

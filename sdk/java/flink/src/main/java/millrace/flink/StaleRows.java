@@ -180,12 +180,11 @@ final class StaleRows {
 
     /** Such a join matches a retraction anew, possibly with another row or with none. */
     private void visitAsOfJoin(PlanNode join, Set<Integer> needed) {
+        KeyOrderedLookup.install(join.transformation());
         var left = join.inputs().get(0);
         boolean emitsOneRow = join.joinType().equals("LEFT")
                 && (join.kind().equals("TemporalJoin") || join.is("lookupKeyContainsPrimaryKey"));
-        // Only the stored matches keep a key-ordered lookup from repeating rows after a restore.
-        boolean needsMatch = !emitsOneRow || join.isKeyOrdered()
-                || needed.stream().anyMatch(of -> of >= left.columns().size());
+        boolean needsMatch = !emitsOneRow || needed.stream().anyMatch(of -> of >= left.columns().size());
         // Flink 1.20 lacks the field. It stores one match for all rows with the same lookup key.
         boolean storesMatch = join.is("upsertMaterialize") && join.has("inputUpsertKey");
         if (!needsMatch || storesMatch || join.isInsertOnly()) {

@@ -11,14 +11,11 @@ import java.util.TreeSet;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
-import org.apache.flink.api.common.state.State;
 import org.apache.flink.api.dag.Transformation;
-import org.apache.flink.api.java.functions.KeySelector;
 import org.apache.flink.configuration.ReadableConfig;
 import org.apache.flink.streaming.api.graph.StreamConfig;
 import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
 import org.apache.flink.streaming.api.operators.StreamFlatMap;
-import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.streaming.runtime.tasks.StreamTask;
 import org.apache.flink.table.data.RowData;
 import org.apache.flink.table.runtime.typeutils.RowDataSerializer;
@@ -42,26 +39,20 @@ final class StoredMatches implements Serializable {
     private final boolean hasKey;
     private final transient Transformation<?> stateOwner;
     private final boolean isKeyless;
-    // Of a key-ordered asynchronous lookup, which emits a row after the current key has changed. Or null.
-    private final KeySelector<RowData, ?> asyncKey;
     // Later operators need a retraction to equal its row in these columns.
     private final TreeSet<Integer> needed = new TreeSet<>();
     // The needed columns of the right side in which a new match would give a wrong result.
     private final TreeSet<Integer> compared = new TreeSet<>();
     private String stateName;
     private Policy policy = Policy.WARN;
-    private transient AbstractStreamOperator<?> operator;
     private transient EmittedRows emitted;
     private transient MissingMatches missing;
 
-    @SuppressWarnings("unchecked")
     private StoredMatches(PlanNode join, long ttlMs, Optional<ChainHead> head) {
         var left = join.inputs().get(0);
         this.ttlMs = RowIdentity.isKeptByScan(left) ? 0 : ttlMs;
         stateOwner = head.isPresent() ? head.get().step() : join.transformation();
-        asyncKey = head.isPresent()
-                ? null : ((OneInputTransformation<RowData, ?>) stateOwner).getStateKeySelector();
-        isKeyless = head.isEmpty() && asyncKey == null;
+        isKeyless = head.isEmpty() && !OperatorIds.hasPlannedKey(stateOwner);
         type = join.type();
         leftCount = left.columns().size();
         isTemporal = join.kind().equals("TemporalJoin");
@@ -80,7 +71,7 @@ final class StoredMatches implements Serializable {
         head.ifPresentOrElse(ChainHead::addKeyIfAbsent, () -> SubtaskState.reserveMemory(step));
         var factory = OutputFactory.of(step);
         factory.matches = new StoredMatches(join, job.get(IDLE_STATE_RETENTION).toMillis(), head);
-        factory.matches.emitForEachLeftRow(factory.operator());
+        factory.matches.emitForEachLeftRow(factory);
         factory.install(step);
         return factory.matches;
     }
@@ -104,15 +95,11 @@ final class StoredMatches implements Serializable {
         }
     }
 
-    void setOperator(AbstractStreamOperator<?> created) {
-        operator = created;
-    }
-
     /** Not at the first row: an idle subtask must remove outdated matches too. */
-    void openIfKeyless() throws Exception {
+    void openIfKeyless(AbstractStreamOperator<?> lookup) throws Exception {
         if (isKeyless) {
-            openState(operator);
-            new SubtaskState(operator).removeOtherKeys(stateName, emitted);
+            openState(lookup);
+            new SubtaskState(lookup).removeOtherKeys(stateName, emitted);
         }
     }
 
@@ -122,12 +109,6 @@ final class StoredMatches implements Serializable {
             openState((AbstractStreamOperator<?>) Fields.read(task, "mainOperator"));
         }
         var joined = output instanceof Joined lookup ? lookup : ofTemporalJoin((RowData) output);
-        if (asyncKey != null) {
-            operator.setCurrentKey(asyncKey.getKey(joined.left()));
-            // Flink stores a key's pending rows at a checkpoint, and never removes them. A restore would
-            // repeat them.
-            ((State) Fields.read(operator, "recoveredStreamElements")).clear();
-        }
         var kind = joined.left().getRowKind();
         if (kind == RowKind.INSERT || kind == RowKind.UPDATE_AFTER) {
             var rows = joined.rows().call();
@@ -177,11 +158,11 @@ final class StoredMatches implements Serializable {
     }
 
     /** Also for a left row without a match, because it may have had one, or may get one. */
-    private void emitForEachLeftRow(Object planned) {
+    private void emitForEachLeftRow(OutputFactory join) {
         if (isTemporal) {
-            Fields.write(planned, "isLeftOuterJoin", true);
+            Fields.write(join.operator(), "isLeftOuterJoin", true);
         } else {
-            LookupFunctions.install(planned, new RowDataSerializer(type), this);
+            LookupFunctions.install(join, new RowDataSerializer(type));
         }
     }
 

@@ -45,6 +45,15 @@ class ReplacedTableTest extends SqlTestBase {
     }
 
     @Test
+    void theTableIsRecognizedAtAnotherAddress() {
+        String hint = "OPTIONS('scan.insert-only' = '*', 'addresses' = '%s')"
+                .formatted(node.address().replace("127.0.0.1", "localhost"));
+        assertFails("the query reads target",
+                () -> catalog().executeSql(REPLACE + "AS SELECT * FROM target /*+ " + hint + " */"));
+        assertEquals("7=7", rows("target"));
+    }
+
+    @Test
     void aKeyThatTheNodeWouldRefuseKeepsTheTable() {
         assumeTrue(IS_FLINK_2);
         assertFails("cannot be in the key", () -> catalog().executeSql(KEYED + "CAST(1 AS DOUBLE) k"));
@@ -52,14 +61,15 @@ class ReplacedTableTest extends SqlTestBase {
     }
 
     @Test
-    void checkpointsMayBeEnabledInCode() throws Exception {
+    void aProgramMayEnableCheckpointsAndGiveTheRows() throws Exception {
         var settings = job();
         settings.removeConfig(CheckpointingOptions.CHECKPOINTING_INTERVAL);
         var job = new StreamExecutionEnvironment(settings);
         var flink = withCatalog(StreamTableEnvironment.create(job));
         assertFails("needs streaming mode", () -> flink.executeSql(REPLACE + "AS SELECT 'x' a"));
         job.enableCheckpointing(100);
-        flink.executeSql(REPLACE + "AS SELECT 'x' a").await();
+        flink.createTemporaryView("letters", job.fromData("x"));
+        flink.executeSql(REPLACE + "AS SELECT * FROM letters").await();
         assertEquals("+I[x]", select(catalog("execution.runtime-mode=batch"), "target"));
     }
 
