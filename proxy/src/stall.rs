@@ -28,7 +28,7 @@ impl Proxy {
     pub(crate) fn tell_stall(&mut self, cx: &mut Cx<'_>) {
         let patience = Duration::from_millis(cx.knobs.stall_ms);
         self.backlogs.expire(cx.now, patience);
-        if self.batches.front().is_some_and(|oldest| self.is_queued(cx.now, oldest, patience)) {
+        if self.batches.front().is_some_and(|oldest| self.is_queued(cx, oldest, patience)) {
             self.queued_at = cx.now;
         }
         let is_early = cx.now.since(self.stall_told_at.max(self.queued_at)) < patience;
@@ -43,11 +43,14 @@ impl Proxy {
     }
 
     /// Whether the oldest batch may be waiting for bytes on a link, its own or another proxy's.
-    fn is_queued(&self, now: Time, oldest: &Batch, patience: Duration) -> bool {
+    fn is_queued(&self, cx: &Cx<'_>, oldest: &Batch, patience: Duration) -> bool {
         let Some(pair) = oldest.pair else { return false };
         let has_turn = self.known_committed.max(self.catalog.through()) >= pair.previous;
-        let waited = now.since(oldest.since.max(self.replied_at).max(self.backlogs.changed_at()));
-        let transfer = transfer_time_max(self.bytes_in_flight() + self.backlogs.bytes());
+        let waited =
+            cx.now.since(oldest.since.max(self.replied_at).max(self.backlogs.changed_at()));
+        // Batches keep filling behind a broken link.
+        let bytes = self.bytes_in_flight() + self.backlogs.bytes();
+        let transfer = transfer_time_max(bytes.min(cx.knobs.transaction_bytes_max));
         match has_turn {
             true => oldest.arrived_at.is_none() && waited < transfer,
             // The leader moves the first proxy that reports, which should be the one of the earlier version.
