@@ -8,8 +8,8 @@ import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
 import org.apache.flink.table.data.RowData;
 
 /**
- * Corrects Flink 2's asynchronous lookup that keeps each key's rows in order. It stores a key's pending rows
- * at a checkpoint and never removes them, so a restore would repeat them.
+ * Corrects Flink 2's asynchronous lookup that keeps each key's rows in order. Its checkpoints repeat and
+ * reorder the pending rows, so a {@link DrainingLookup} finishes those first.
  */
 record KeyOrderedLookup(KeySelector<RowData, ?> key) implements Serializable {
     /** Does nothing for any other join. */
@@ -27,7 +27,7 @@ record KeyOrderedLookup(KeySelector<RowData, ?> key) implements Serializable {
     /** Also sets the key for the {@link StoredMatches}. A joined row begins with the left row's columns. */
     void noteOutput(AbstractStreamOperator<?> lookup, Object output) throws Exception {
         lookup.setCurrentKey(key.getKey(output instanceof Joined joined ? joined.left() : (RowData) output));
-        // The next checkpoint stores the rows that are still pending.
+        // Flink never removes the pending rows that an earlier release's savepoint has.
         ((State) Fields.read(lookup, "recoveredStreamElements")).clear();
     }
 }

@@ -72,7 +72,9 @@ final class OutputFactory implements InvocationHandler, Serializable {
         if (!method.getName().equals("createStreamOperator") || tag == null && !isJoin) {
             return call(planned, method, arguments);
         }
-        Object operator = call(planned, method, intercept((StreamOperatorParameters<RowData>) arguments[0]));
+        var parameters = intercept((StreamOperatorParameters<RowData>) arguments[0]);
+        Object operator = keyOrdered == null
+                ? call(planned, method, parameters) : DrainingLookup.create(planned, parameters);
         if (isJoin) {
             created = (AbstractStreamOperator<?>) operator;
         }

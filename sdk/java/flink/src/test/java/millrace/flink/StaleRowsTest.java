@@ -175,16 +175,22 @@ class StaleRowsTest extends SqlTestBase {
     @Test
     void aKeyOrderedLookupRepeatsNoRowThatSpannedACheckpoint(@TempDir Path directory) throws Exception {
         assumeTrue(IS_FLINK_2);
-        AsyncLookupSource.delayMs = 1000;
+        AsyncLookupSource.delayMs = 300;
         String insert = "target SELECT 0, SUM(o.n) FROM live o LEFT" + ASYNC;
         var job = start(tables(UNORDERED, KEY_ORDERED + true), insert);
         awaitRows("target", "0=2", job);
+        // The changes of one key wait for each other.
+        for (int number : new int[] {5, 6, 7, 1}) {
+            client.transact(put("orders", 1, number).build());
+        }
+        client.transact(put("orders", 2, 11).build());
+        awaitRows("target", "0=12", job);
         var restored = new StreamExecutionEnvironment(job(stop(job, directory)));
         client.transact(put("orders", 3, 100).build());
         job = start(tables(restored, UNORDERED, KEY_ORDERED + true), insert);
-        awaitRows("target", "0=102", job);
+        awaitRows("target", "0=112", job);
         stop(job, directory);
-        assertEquals("0=102", rows("target"));
+        assertEquals("0=112", rows("target"));
     }
 
     @Test
