@@ -126,6 +126,8 @@ def check(context: Context) -> str:
             compare(frontend, directory / "copy.duckdb")
             copy.start()
     copy.kill()
+    # After a restore, only a table reader starts without admission.
+    node.cli("cluster", "accept-restore", "--new-consumer", "late")
     finish_dropped(frontend, directory / "finish.py")
     copy_captured(context, node, frontend)
     event_count = 2 * len(events) + len(SOURCE_CHANGES)
