@@ -1,6 +1,8 @@
 package millrace.flink;
 
+import org.apache.flink.api.common.state.State;
 import org.apache.flink.api.java.functions.KeySelector;
+import org.apache.flink.runtime.state.VoidNamespace;
 import org.apache.flink.streaming.api.functions.async.AsyncFunction;
 import org.apache.flink.streaming.api.operators.StreamOperatorParameters;
 import org.apache.flink.table.data.RowData;
@@ -23,6 +25,20 @@ final class DrainingLookup extends TableKeyedAsyncWaitOperator<RowData, RowData,
         var lookup = new DrainingLookup(factory, parameters);
         lookup.setup(parameters.getContainingTask(), parameters.getStreamConfig(), parameters.getOutput());
         return lookup;
+    }
+
+    /** Flink looks up the pending rows of an earlier release's savepoint, but never removes them from it. */
+    @Override
+    public void open() throws Exception {
+        super.open();
+        var pending = (State) Fields.read(this, "recoveredStreamElements");
+        String name = (String) Fields.read(this, "STATE_NAME");
+        try (var keys = getKeyedStateBackend().getKeys(name, VoidNamespace.INSTANCE)) {
+            for (Object key : keys.toList()) {
+                setCurrentKey(key);
+                pending.clear();
+            }
+        }
     }
 
     @Override

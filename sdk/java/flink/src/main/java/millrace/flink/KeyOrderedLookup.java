@@ -1,7 +1,6 @@
 package millrace.flink;
 
 import java.io.Serializable;
-import org.apache.flink.api.common.state.State;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.api.java.functions.KeySelector;
 import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
@@ -24,10 +23,8 @@ record KeyOrderedLookup(KeySelector<RowData, ?> key) implements Serializable {
         }
     }
 
-    /** Also sets the key for the {@link StoredMatches}. A joined row begins with the left row's columns. */
-    void noteOutput(AbstractStreamOperator<?> lookup, Object output) throws Exception {
-        lookup.setCurrentKey(key.getKey(output instanceof Joined joined ? joined.left() : (RowData) output));
-        // Flink never removes the pending rows that an earlier release's savepoint has.
-        ((State) Fields.read(lookup, "recoveredStreamElements")).clear();
+    /** Flink leaves another key current when a lookup completes, and the {@link StoredMatches} are keyed. */
+    void setKey(AbstractStreamOperator<?> lookup, Joined output) throws Exception {
+        lookup.setCurrentKey(key.getKey(output.left()));
     }
 }

@@ -105,12 +105,12 @@ final class OutputFactory implements InvocationHandler, Serializable {
         if (!method.getName().equals("collect") || !(arguments[0] instanceof StreamRecord<?> record)) {
             return call(output, method, arguments);
         }
-        if (keyOrdered != null) {
-            keyOrdered.noteOutput(created, record.getValue());
-        }
         if (matches == null) {
             emit(output, record.replace((RowData) record.getValue()));
             return null;
+        }
+        if (keyOrdered != null) {
+            keyOrdered.setKey(created, (Joined) record.getValue());
         }
         for (var row : matches.correct(parameters.getContainingTask(), record.getValue())) {
             emit(output, record.replace(row));
