@@ -122,7 +122,7 @@ final class MillraceCatalog extends GenericInMemoryCatalog {
 
     @Override
     public CatalogBaseTable getTable(ObjectPath path) throws TableNotExistException {
-        if (!ReplacedTable.isCaller()) {
+        if (replacement.get().isEmpty() || !ReplacedTable.isCaller()) {
             replacement.remove();
         } else if (replacement.get().containsKey(path)) {
             return replacement.get().get(path);

@@ -20,11 +20,13 @@ record TypedSink(ParallelSink sink) implements DynamicTableSink {
         var row = (RowType) type.getLogicalType();
         var keyType = (RowType) Projection.of(key).project(row);
         var schema = ColumnTypes.toSchema(row, keyType.getFieldNames()).toBuilder().setIsTyped(true).build();
-        long id;
-        try (var client = MillraceOptions.connect(options)) {
-            var found = Lookups.describe(client, name).filter(table -> !options.contains(REPLACED_ID));
-            schema = found.map(DescribeStreamResponse::getSchema).orElse(schema);
-            id = found.map(of -> of.getStream().getId()).orElse(BoundTable.UNKNOWN_ID);
+        long id = BoundTable.UNKNOWN_ID;
+        if (!options.contains(REPLACED_ID)) {
+            try (var client = MillraceOptions.connect(options)) {
+                var found = Lookups.describe(client, name);
+                schema = found.map(DescribeStreamResponse::getSchema).orElse(schema);
+                id = found.map(of -> of.getStream().getId()).orElse(id);
+            }
         }
         checkArgument(schema.getSource().isEmpty(), "only the source %s writes %s", schema.getSource(), name);
         checkArgument(schema.getIsTyped(), "%s is not typed, so its sink needs a format", name);
