@@ -19,8 +19,8 @@ import org.slf4j.LoggerFactory;
 final class MissingMatches {
     private static final Logger LOG = LoggerFactory.getLogger(MissingMatches.class);
     private static final String MISSING = "An updated or deleted row is not among the %s, so that target "
-            + "could keep stale rows. The row is older than table.exec.state.ttl or than the scan's start, "
-            + "release 0.4.0 or another subtask joined it, or a restore has dropped the matches.";
+            + "could keep stale rows. The row is older than the scan's start, release 0.4.0 or another "
+            + "subtask joined it, or its matches have expired or were dropped by a restore.";
     private static final String RESCALED = "Rescaling drops the %s, and this job has seen matches change, "
             + "so that target could keep stale rows. Restore the job with parallelism %s.";
 

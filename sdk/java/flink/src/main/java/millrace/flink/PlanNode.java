@@ -24,6 +24,9 @@ import org.apache.flink.types.RowKind;
 record PlanNode(Object node) {
     // Matches string literals too, to skip them.
     private static final Pattern COLUMN = Pattern.compile("'[^']*'|\\$(\\d+)");
+    // These emit the columns of their first input, and may append others.
+    private static final Pattern EXTENDS_ROWS =
+            Pattern.compile("DropUpdateBefore|\\w*Correlate|LookupJoin|TemporalJoin|WindowTableFunction");
     private static final String LOOKED_UP = "temporalTableSourceSpec";
 
     /** The context is a lambda that has captured the sink's node. */
@@ -113,12 +116,23 @@ record PlanNode(Object node) {
         return kind().matches("Exchange|Union|(MiniBatch|Watermark)Assigner");
     }
 
-    /** The indexes of the inputs whose rows it stores with a TTL. */
-    List<Integer> expiringInputs() {
+    /** The inputs whose columns begin its rows. The other nodes with retractions store their rows. */
+    List<PlanNode> forwardedInputs() {
+        int count = EXTENDS_ROWS.matcher(kind()).matches() ? 1 : 0;
+        return passesRows() ? inputs() : inputs().subList(0, count);
+    }
+
+    /** The TTL that the query gives its stored rows of that input. Zero is none. */
+    long ttlMs(int input) {
         var states = has("stateMetadataList") ? list("stateMetadataList") : null;
-        return states == null ? List.of() : states.stream()
-                .filter(state -> !Duration.ZERO.equals(Fields.read(state, "stateTtl")))
-                .map(state -> (Integer) Fields.read(state, "stateIndex")).toList();
+        return Stream.ofNullable(states).flatMap(List::stream)
+                .filter(state -> Fields.read(state, "stateIndex").equals(input))
+                .mapToLong(state -> ((Duration) Fields.read(state, "stateTtl")).toMillis()).sum();
+    }
+
+    /** Whether a source that never retracts is among the origins of its rows. */
+    boolean readsEvents() {
+        return isInsertOnly() || inputs().stream().anyMatch(PlanNode::readsEvents);
     }
 
     boolean isInsertOnly() {

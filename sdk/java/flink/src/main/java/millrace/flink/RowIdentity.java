@@ -2,15 +2,11 @@ package millrace.flink;
 
 import java.util.List;
 import java.util.function.Predicate;
-import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import org.apache.flink.table.catalog.Column;
 
 /** Finds the columns of a plan's node by which a retraction can be matched with its row. */
 final class RowIdentity {
-    // These emit the columns of their first input, and may append others.
-    private static final Pattern EXTENDS_ROWS =
-            Pattern.compile("DropUpdateBefore|\\w*Correlate|LookupJoin|TemporalJoin|WindowTableFunction");
     private static final int WINDOW_COLUMNS = 3;
 
     private RowIdentity() {}
@@ -44,22 +40,6 @@ final class RowIdentity {
         return IntStream.range(0, node.columns().size()).filter(column -> isStable(node, column));
     }
 
-    /**
-     * Whether its rows come only from those that Millrace scans keep regardless of the state's TTL. Then they
-     * leave with those, so storing them needs no TTL either.
-     */
-    static boolean isKeptByScan(PlanNode node) {
-        if (node.isInsertOnly()) {
-            return false;
-        }
-        if (node.kind().equals("TableSourceScan")) {
-            return node.source() instanceof TypedSource
-                    || node.source() instanceof SqlSource formatted && !formatted.formatHasChanges();
-        }
-        var inputs = forwardedInputs(node).isEmpty() ? node.inputs() : forwardedInputs(node);
-        return !inputs.isEmpty() && inputs.stream().allMatch(RowIdentity::isKeptByScan);
-    }
-
     private static boolean isStable(PlanNode node, int column) {
         if (column >= node.columns().size()) {
             return false;
@@ -77,14 +57,8 @@ final class RowIdentity {
     }
 
     private static boolean allForwarded(PlanNode node, Predicate<PlanNode> test) {
-        var inputs = forwardedInputs(node);
+        var inputs = node.forwardedInputs();
         return !inputs.isEmpty() && inputs.stream().allMatch(test);
-    }
-
-    /** The inputs whose columns begin the node's rows. The other nodes with retractions store their rows. */
-    private static List<PlanNode> forwardedInputs(PlanNode node) {
-        int count = EXTENDS_ROWS.matcher(node.kind()).matches() ? 1 : 0;
-        return node.passesRows() ? node.inputs() : node.inputs().subList(0, count);
     }
 
     private static IntStream changingColumns(PlanNode node) {
@@ -104,7 +78,7 @@ final class RowIdentity {
                     changingColumns(inputs.get(1)).map(index -> index + inputs.get(0).columns().size()));
             case "WindowTableFunction" -> changingColumns(inputs.get(0)).flatMap(index -> IntStream.concat(
                     IntStream.of(index), IntStream.range(count - WINDOW_COLUMNS, count)));
-            default -> forwardedInputs(node).stream().flatMapToInt(RowIdentity::changingColumns);
+            default -> node.forwardedInputs().stream().flatMapToInt(RowIdentity::changingColumns);
         };
     }
 

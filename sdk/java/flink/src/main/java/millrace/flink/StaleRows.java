@@ -37,6 +37,8 @@ final class StaleRows {
     private final ReadableConfig job;
     private final Policy policy;
     private final Set<String> problems = new LinkedHashSet<>();
+    // The operators whose state can now grow with the number of events.
+    private final Set<String> growing = new LinkedHashSet<>();
     // The joins that must store their matches, with the columns needed of each.
     private final Map<PlanNode, Set<Integer>> joins = new LinkedHashMap<>();
     // Several nodes can share an input.
@@ -59,6 +61,9 @@ final class StaleRows {
         } catch (RuntimeException error) {
             query.problems.add("Its plan could not be checked: " + error);
         }
+        query.growing.forEach(name -> warn(name + " before " + target.stream() + " ignores its state's TTL, "
+                + "because its rows can change at any time. To let them expire, and accept stale rows, set "
+                + "'sink.refuse-stale-rows' = 'false'."));
         if (query.problems.isEmpty()) {
             return;
         }
@@ -66,6 +71,10 @@ final class StaleRows {
         checkArgument(policy != Policy.FAIL, message);
         checkArgument(policy == Policy.WARN || !query.isNewAndLacksOldRows(),
                 message + " To accept stale rows, set 'sink.refuse-stale-rows' = 'false'.");
+        warn(message);
+    }
+
+    private static void warn(String message) {
         LOG.warn(message);
         // Flink's SQL client and command line log only to a file. A name must not control their terminal.
         System.err.println("WARNING: " + message.replaceAll("\\p{Cc}", "?"));
@@ -128,24 +137,25 @@ final class StaleRows {
         }
     }
 
-    /** Flink ignores the retraction of a row that has expired. */
     private void keepRows(PlanNode node, Supplier<Transformation<?>> step) {
-        for (int index : node.expiringInputs()) {
+        String name = node.kind().equals("Sink") ? "Flink's upsert materializer" : "A " + node.kind();
+        for (int index = 0; index < node.inputs().size(); index++) {
             var input = node.inputs().get(index);
-            if (input.isInsertOnly() || mustNotExpire(input) && StateTtl.lengthen(step.get(), index)) {
+            if (node.ttlMs(index) == 0 || input.isInsertOnly()) {
                 continue;
             }
-            String name = node.kind().equals("Sink") ? "Flink's upsert materializer" : "A " + node.kind();
-            problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
-                    + "Unset table.exec.state.ttl.");
+            long ttlMs = RowLifetime.extend(node.ttlMs(index), input);
+            if (policy == Policy.WARN || !StateTtl.set(step.get(), index, ttlMs)) {
+                problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
+                        + "Unset table.exec.state.ttl.");
+            } else if (ttlMs == RowLifetime.UNLIMITED_MS && input.readsEvents()) {
+                growing.add(name);
+            }
         }
-        if (node.kind().equals("TemporalJoin") && mustNotExpire(node.inputs().get(1))) {
+        if (node.kind().equals("TemporalJoin") && policy != Policy.WARN
+                && RowLifetime.isUnlimited(node.inputs().get(1))) {
             StateTtl.disableCleanup(node);
         }
-    }
-
-    private boolean mustNotExpire(PlanNode input) {
-        return policy != Policy.WARN && RowIdentity.isKeptByScan(input);
     }
 
     /** The sink's node has no step yet, and the planner may add others after this one. */

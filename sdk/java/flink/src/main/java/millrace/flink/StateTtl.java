@@ -2,19 +2,14 @@ package millrace.flink;
 
 import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
-import java.time.Duration;
 import java.util.Arrays;
 import java.util.Set;
 import org.apache.flink.api.common.state.StateTtlConfig;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.table.runtime.util.StateConfigUtil;
 
-/**
- * Keeps a planned operator's state from expiring. It lengthens the TTL, because a state with a TTL has
- * another format, and savepoints must restore.
- */
+/** Changes the TTL of a planned operator's state. */
 final class StateTtl {
-    private static final long LONGEST_MS = Duration.ofDays(365_000).toMillis();
     // The fields that lead from an operator to its TTL.
     private static final Set<String> HOLDERS =
             Set.of("userFunction", "function", "stateParameters", "config");
@@ -22,8 +17,8 @@ final class StateTtl {
     private StateTtl() {}
 
     /** Returns false if the operator has no TTL for that input where one is expected. */
-    static boolean lengthen(Transformation<?> step, int input) {
-        return lengthenIn(OutputFactory.of(step).operator(), input);
+    static boolean set(Transformation<?> step, int input, long ttlMs) {
+        return setIn(OutputFactory.of(step).operator(), input, ttlMs);
     }
 
     /** A temporal join uses timers in place of a TTL, and forgets the right rows of idle keys. */
@@ -32,7 +27,7 @@ final class StateTtl {
         Fields.write(operator, "stateCleaningEnabled", false);
     }
 
-    private static boolean lengthenIn(Object owner, int input) {
+    private static boolean setIn(Object owner, int input, long ttlMs) {
         var names = Fields.classes(owner).flatMap(type -> Arrays.stream(type.getDeclaredFields()))
                 .filter(field -> (field.getModifiers() & (Modifier.STATIC | Modifier.TRANSIENT)) == 0)
                 .map(Field::getName).toList();
@@ -41,20 +36,20 @@ final class StateTtl {
         for (String name : names) {
             if (HOLDERS.contains(name)) {
                 Object holder = Fields.read(owner, name);
-                isFound |= holder != null && lengthenIn(holder, input);
+                isFound |= holder != null && setIn(holder, input, ttlMs);
             } else if (name.matches("ttlConfig|(state|min)RetentionTime") || name.equals(side)) {
-                Fields.write(owner, name, longest(Fields.read(owner, name), input));
+                Fields.write(owner, name, replaced(Fields.read(owner, name), input, ttlMs));
                 isFound = true;
             }
         }
         return isFound;
     }
 
-    private static Object longest(Object ttl, int input) {
+    private static Object replaced(Object ttl, int input, long ttlMs) {
         if (ttl instanceof long[] ofInputs) {
-            ofInputs[input] = LONGEST_MS;
+            ofInputs[input] = ttlMs;
             return ofInputs;
         }
-        return ttl instanceof StateTtlConfig ? StateConfigUtil.createTtlConfig(LONGEST_MS) : LONGEST_MS;
+        return ttl instanceof StateTtlConfig ? StateConfigUtil.createTtlConfig(ttlMs) : ttlMs;
     }
 }

@@ -30,7 +30,8 @@ import org.apache.flink.types.RowKind;
 final class StoredMatches implements Serializable {
     private static final long serialVersionUID = 1;
 
-    private final long ttlMs;
+    private final long jobTtlMs;
+    private final long extendedTtlMs;
     private final RowType type;
     private final int leftCount;
     private final boolean isTemporal;
@@ -50,7 +51,8 @@ final class StoredMatches implements Serializable {
 
     private StoredMatches(PlanNode join, long ttlMs, Optional<ChainHead> head) {
         var left = join.inputs().get(0);
-        this.ttlMs = RowIdentity.isKeptByScan(left) ? 0 : ttlMs;
+        jobTtlMs = ttlMs;
+        extendedTtlMs = RowLifetime.extend(ttlMs, left);
         stateOwner = head.isPresent() ? head.get().step() : join.transformation();
         isKeyless = head.isEmpty() && !OperatorIds.hasPlannedKey(stateOwner);
         type = join.type();
@@ -133,6 +135,7 @@ final class StoredMatches implements Serializable {
     private void openState(AbstractStreamOperator<?> owner) throws Exception {
         var state = owner.getKeyedStateBackend();
         checkState(state != null, "the job's operator chaining differs from that of its table config");
+        long ttlMs = jobTtlMs == 0 || policy == Policy.WARN ? jobTtlMs : extendedTtlMs;
         emitted = new EmittedRows(state, stateName, ttlMs, type, identity, sourceKey(owner), needed);
         missing = new MissingMatches(owner, stateName, policy, isKeyless);
     }

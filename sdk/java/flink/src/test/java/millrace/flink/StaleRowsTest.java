@@ -34,7 +34,7 @@ class StaleRowsTest extends SqlTestBase {
     private static final String UNORDERED = "table.exec.async-lookup.output-mode=ALLOW_UNORDERED";
     private static final String KEY_ORDERED = "table.exec.async-lookup.key-ordered-enabled=";
     private static final String TTL = "table.exec.state.ttl=1h";
-    private static final String EXPIRES = "forgets them after its state's TTL";
+    private static final String KEYLESS = "o.k, p.n FROM changes o" + LOOKUP;
 
     @BeforeEach
     void createTables() {
@@ -93,14 +93,14 @@ class StaleRowsTest extends SqlTestBase {
 
     @Test
     void aQueryThatCannotRetractOnlyWarnsByDefault() throws Throwable {
-        String log = logOf(() -> tables(TTL).explainSql("INSERT INTO target SELECT " + SUM));
+        String log = logOf(() -> tables().explainSql("INSERT INTO target SELECT " + KEYLESS));
         assertTrue(log.contains("StaleRows - target could keep stale rows"), log);
         assertTrue(log.contains("WARNING: target could keep stale rows"), log);
     }
 
     @Test
     void theWarningShowsNoControlCharacters() throws Throwable {
-        String query = "o.k, p.n FROM changes o" + LOOKUP + " AND CAST(p.n AS STRING) <> '\u001b[2J'";
+        String query = KEYLESS + " AND CAST(p.n AS STRING) <> '\u001b[2J'";
         String log = logOf(() -> tables().explainSql("INSERT INTO target SELECT " + query));
         assertTrue(log.lines().anyMatch(line -> line.startsWith("WARNING") && line.contains("?[2J")), log);
     }
@@ -109,32 +109,36 @@ class StaleRowsTest extends SqlTestBase {
     @ValueSource(strings = {
         "* FROM orders UNION ALL SELECT * FROM upserts",
         SUM,
+        "o.k, p.n FROM changes o JOIN prices p ON o.k = p.k",
+        "k, SUM(n) FROM events GROUP BY k",
         "0, SUM(n) FROM (SELECT k, MAX(n) n FROM events GROUP BY k)",
         "0, SUM(p.n) FROM events e JOIN prices p ON e.k = p.k",
-        "o.k, p.n FROM changes o JOIN prices p ON o.k = p.k",
+        "e.k, p.n FROM events e LEFT JOIN prices p ON e.n = p.k",
     })
-    void theStateOfRowsThatChangeMustNotExpire(String query) {
-        assertDoesNotThrow(() -> plan(query));
-        assertFails(EXPIRES, () -> plan(query, TTL));
+    void stateThatStaysBoundedNeedsNoWarning(String query) throws Throwable {
+        String log = logOf(() -> plan(query, TTL));
+        assertFalse(log.contains("WARNING"), log);
     }
 
     @ParameterizedTest
     @ValueSource(strings = {
-        "* FROM orders",
-        "k, SUM(n) FROM events GROUP BY k",
-        "/*+ STATE_TTL('changes' = '0s') */ k, SUM(n) FROM changes GROUP BY k",
+        "k, SUM(n) FROM (SELECT * FROM orders UNION ALL SELECT * FROM events) GROUP BY k",
+        "e.k, p.k FROM events e LEFT JOIN prices p ON e.n = p.n",
+        "0, SUM(n) FROM (SELECT * FROM events ORDER BY n LIMIT 3)",
     })
-    void otherStateMayExpire(String query) {
-        assertDoesNotThrow(() -> plan(query, TTL, "table.exec.sink.upsert-materialize=NONE"));
+    void stateThatCanGrowWithTheEventsGetsAWarning(String query) throws Throwable {
+        String log = logOf(() -> plan(query, TTL));
+        assertTrue(log.contains("before target ignores its state's TTL"), log);
     }
 
     @Test
     void aSinkWithAFormatRefusesToo() {
-        var flink = tables(TTL);
+        var flink = tables();
         flink.useCatalog("default_catalog");
         declareWithFormat(flink, "plain");
         flink.useCatalog("c");
-        assertFails(EXPIRES, () -> start(flink, "default_catalog.default_database.plain" + REFUSING + SUM));
+        assertFails("has no keyed state",
+                () -> start(flink, "default_catalog.default_database.plain" + REFUSING + KEYLESS));
     }
 
     @Test

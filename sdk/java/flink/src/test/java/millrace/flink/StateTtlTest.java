@@ -11,7 +11,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
-/** A state's TTL does not apply to the rows of tables. An order's n is the key of its price. */
+/** A state's TTL does not apply to rows that can still change. An order's n is the key of its price. */
 class StateTtlTest extends SqlTestBase {
     private static final String REFUSING = "target /*+ OPTIONS('sink.refuse-stale-rows' = 'true') */";
     private static final String ACCEPTING = "target /*+ OPTIONS('sink.refuse-stale-rows' = 'false') */";
@@ -57,6 +57,31 @@ class StateTtlTest extends SqlTestBase {
     void eachOperatorKeepsItsRows(String query, String before, String after, String settings)
             throws Exception {
         expectChange(run(REFUSING, query, settings == null ? "" : settings), before, after);
+    }
+
+    @ParameterizedTest
+    @CsvSource(delimiter = '|', value = {
+        "0, SUM(n) FROM changes | 0=2 | 0=3",
+        "0, SUM(p.n) FROM changes o JOIN prices p ON o.n = p.k | 0=200 | 0=105",
+        "0, SUM(p.n) FROM changes o JOIN prices FOR SYSTEM_TIME AS OF o.t p ON o.n = p.k | 0=200 | 0=105",
+    })
+    void theChangesOfAnotherConnectorAreExactByDefault(String query, String before, String after)
+            throws Exception {
+        var flink = withChanges("table.exec.state.ttl=2ms", "pipeline.operator-chaining.enabled=false");
+        expectChange(start(flink, "target SELECT " + query), before, after);
+    }
+
+    @ParameterizedTest
+    @CsvSource({"1h, 0=6", "2ms, 0=5"})
+    void aResultOfEventsLastsAsLongAsTheirState(String ttl, String after) throws Exception {
+        var flink = catalog("table.exec.state.ttl=2ms", "table.exec.sink.upsert-materialize=NONE");
+        flink.executeSql("CREATE TEMPORARY TABLE events WITH ('scan.insert-only' = '*') LIKE orders");
+        var job = start(flink, "target SELECT 0, SUM(n) FROM (SELECT /*+ STATE_TTL('e' = '" + ttl
+                + "') */ k / 2, MAX(n) n FROM (SELECT k + 0 k, n FROM events WHERE k > 1) e GROUP BY k / 2)");
+        awaitRows("target", "0=1", job);
+        client.transact(put("orders", 4, 5).build());
+        awaitRows("target", after, job);
+        job.cancel().get();
     }
 
     @Tag("full")
