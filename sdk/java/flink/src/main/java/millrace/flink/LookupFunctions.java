@@ -85,8 +85,12 @@ final class LookupFunctions implements Serializable {
     }
 
     /** Flink 1.20's lookup with TRY_RESOLVE, which stores one match for all rows with the same lookup key. */
-    private final class Keyed extends KeyedProcessFunction<RowData, RowData, Joined> {
+    final class Keyed extends KeyedProcessFunction<RowData, RowData, Joined> {
         private static final long serialVersionUID = 1;
+
+        RichFunction planned() {
+            return planned;
+        }
 
         @Override
         public void open(OpenContext context) throws Exception {

@@ -76,6 +76,13 @@ record PlanNode(Object node) {
         return get("transformation", Transformation.class);
     }
 
+    /** The class name of the function in that step's operator. */
+    String functionName() {
+        Object operator = operator();
+        String field = Fields.has(operator, "function") ? "function" : "userFunction";
+        return Fields.has(operator, field) ? Fields.read(operator, field).getClass().getSimpleName() : "";
+    }
+
     ContextResolvedTable table() {
         return get("tableSourceSpec.contextResolvedTable", ContextResolvedTable.class);
     }
@@ -122,7 +129,7 @@ record PlanNode(Object node) {
         return passesRows() ? inputs() : inputs().subList(0, count);
     }
 
-    /** The TTL that the query gives its stored rows of that input. Zero is none. */
+    /** The TTL that the plan gives its stored rows of that input. Zero is none. */
     long ttlMs(int input) {
         var states = has("stateMetadataList") ? list("stateMetadataList") : null;
         return Stream.ofNullable(states).flatMap(List::stream)
@@ -130,9 +137,9 @@ record PlanNode(Object node) {
                 .mapToLong(state -> ((Duration) Fields.read(state, "stateTtl")).toMillis()).sum();
     }
 
-    /** Whether a source that never retracts is among the origins of its rows. */
+    /** Whether its rows derive from an unbounded number of rows that are never retracted. */
     boolean readsEvents() {
-        return isInsertOnly() || inputs().stream().anyMatch(PlanNode::readsEvents);
+        return isInsertOnly() ? !isConstant() : inputs().stream().anyMatch(PlanNode::readsEvents);
     }
 
     boolean isInsertOnly() {
@@ -143,12 +150,31 @@ record PlanNode(Object node) {
                     || inputs().get(0).forwardsInserts();
             case "TemporalJoin" -> inputs().get(0).isInsertOnly();
             case "Deduplicate" -> is("outputInsertOnly") || !is("keepLastRow") && !is("isRowtime");
-            case "Rank", "SortLimit", "GroupAggregate", "GlobalGroupAggregate" -> false;
+            case "Rank", "SortLimit", "GroupAggregate", "GlobalGroupAggregate", "GroupTableAggregate",
+                    "PythonGroupAggregate", "PythonGroupTableAggregate" -> false;
             case "Join" -> joinType().matches("INNER|SEMI")
                     && inputs().stream().allMatch(PlanNode::isInsertOnly);
-            case "WindowAggregate", "GlobalWindowAggregate", "GroupWindowAggregate" -> true;
+            case "MultiJoin" -> isInnerMultiJoin() && inputs().stream().allMatch(PlanNode::isInsertOnly);
+            case "OverAggregate" -> !functionName().startsWith("NonTime");
+            case "ProcessTableFunction" ->
+                    get("outputChangelogMode", ChangelogMode.class).containsOnly(RowKind.INSERT);
+            case "GroupWindowAggregate" -> !(Boolean) Fields.read(operator(), "produceUpdates");
+            case "WindowAggregate", "GlobalWindowAggregate" -> true;
             default -> inputs().stream().allMatch(PlanNode::isInsertOnly);
         };
+    }
+
+    boolean isInnerMultiJoin() {
+        return list("joinTypes").stream().allMatch(type -> ((Enum<?>) type).name().equals("INNER"));
+    }
+
+    private Object operator() {
+        return OutputFactory.of(transformation()).operator();
+    }
+
+    private boolean isConstant() {
+        return kind().equals("Values")
+                || !inputs().isEmpty() && inputs().stream().allMatch(PlanNode::isConstant);
     }
 
     private boolean forwardsInserts() {

@@ -19,8 +19,9 @@ final class RowLifetime {
         return ttlMs == 0 ? UNLIMITED_MS : Math.min(ttlMs + retractableMs(rows), UNLIMITED_MS);
     }
 
-    static boolean isUnlimited(PlanNode rows) {
-        return retractableMs(rows) == UNLIMITED_MS;
+    /** Whether a state with these rows can no longer be bounded by its TTL, or by the size of a table. */
+    static boolean growsWithEvents(PlanNode rows) {
+        return retractableMs(rows) == UNLIMITED_MS && rows.readsEvents();
     }
 
     /** How long after emitting a row the node can retract it. */
@@ -31,9 +32,13 @@ final class RowLifetime {
         return switch (node.kind()) {
             // With a TTL, they emit a key's row whenever they store it.
             case "GroupAggregate", "GlobalGroupAggregate" -> storedMs(node, 0);
-            case "Deduplicate" -> isRenewedByLateRows(node) ? UNLIMITED_MS : storedMs(node, 0);
+            // That function renews the TTL of a key's row even if it ignores the new ones as late.
+            case "Deduplicate" -> node.functionName().equals("RowTimeMiniBatchDeduplicateFunction")
+                    ? UNLIMITED_MS : storedMs(node, 0);
             case "Join" -> ofJoin(node);
-            case "Calc", "AsyncCalc", "PythonCalc", "Expand", "LocalGroupAggregate" ->
+            case "MultiJoin" -> node.isInnerMultiJoin() ? shortestMs(node) : UNLIMITED_MS;
+            case "Calc", "AsyncCalc", "PythonCalc", "Expand", "LocalGroupAggregate",
+                    "IncrementalGroupAggregate" ->
                     retractableMs(node.inputs().get(0));
             default -> node.forwardedInputs().stream().mapToLong(RowLifetime::retractableMs).max()
                     .orElse(UNLIMITED_MS);
@@ -43,13 +48,21 @@ final class RowLifetime {
     private static long ofJoin(PlanNode join) {
         long left = storedMs(join, 0);
         long right = storedMs(join, 1);
-        // Each new match renews the TTL of an outer row, although its other matches are not emitted again.
+        // Each new match renews the TTL of an outer row, although the join does not emit its other results.
         return switch (join.joinType()) {
-            case "INNER" -> Math.min(left, right);
-            case "FULL" -> Math.max(left, right);
+            case "INNER" -> shortestMs(join);
+            case "LEFT" -> hasOneMatch(join, "right") ? left : Math.max(left, right);
             case "RIGHT" -> hasOneMatch(join, "left") ? right : Math.max(left, right);
-            default -> hasOneMatch(join, "right") ? left : Math.max(left, right);
+            case "ANTI" -> left;
+            case "SEMI" -> hasOneMatch(join, "right") ? left : UNLIMITED_MS;
+            default -> Math.max(left, right);
         };
+    }
+
+    /** The retraction of an inner join's row needs the rows of all inputs. */
+    private static long shortestMs(PlanNode join) {
+        return IntStream.range(0, join.inputs().size()).mapToLong(input -> storedMs(join, input)).min()
+                .orElseThrow();
     }
 
     private static long storedMs(PlanNode node, int input) {
@@ -61,11 +74,5 @@ final class RowLifetime {
         List<?> keys = join.list(side + "UpsertKeys");
         return keys != null
                 && keys.stream().anyMatch(key -> IntStream.of((int[]) key).allMatch(joined::contains));
-    }
-
-    /** With mini-batches, it stores a key's row again although it ignores the batch. */
-    private static boolean isRenewedByLateRows(PlanNode deduplicate) {
-        Object operator = OutputFactory.of(deduplicate.transformation()).operator();
-        return deduplicate.is("isRowtime") && Fields.has(operator, "bundleTrigger");
     }
 }

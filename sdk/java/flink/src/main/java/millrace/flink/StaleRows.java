@@ -2,6 +2,7 @@ package millrace.flink;
 
 import static millrace.flink.RowIdentity.repeatedColumns;
 import static org.apache.flink.configuration.StateRecoveryOptions.SAVEPOINT_PATH;
+import static org.apache.flink.table.api.config.ExecutionConfigOptions.IDLE_STATE_RETENTION;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
 import java.util.HashSet;
@@ -11,6 +12,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Supplier;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
@@ -34,7 +36,12 @@ final class StaleRows {
     // Among the needed columns, it means that a join counts the rows, so each update needs a retraction.
     private static final int ROW_COUNT = -1;
 
+    // The plan does not state their TTL.
+    private static final Pattern WITH_JOB_TTL =
+            Pattern.compile("OverAggregate|GroupTableAggregate|PythonGroup(Table)?Aggregate");
+
     private final ReadableConfig job;
+    private final long jobTtlMs;
     private final Policy policy;
     private final Set<String> problems = new LinkedHashSet<>();
     // The operators whose state can now grow with the number of events.
@@ -47,6 +54,7 @@ final class StaleRows {
 
     private StaleRows(ReadableConfig job, Policy policy) {
         this.job = job;
+        jobTtlMs = job.get(IDLE_STATE_RETENTION).toMillis();
         this.policy = policy;
     }
 
@@ -94,6 +102,9 @@ final class StaleRows {
             var matches = StoredMatches.of(join, job);
             boolean feedsJoin = joins.keySet().stream().anyMatch(later -> later.inputs().get(0).reads(join));
             matches.addSink(target, needed, feedsJoin, policy);
+            if (jobTtlMs > 0 && policy != Policy.WARN && RowLifetime.growsWithEvents(join.inputs().get(0))) {
+                growing.add("Flink's " + join.kind());
+            }
             if (matches.isKeyless()) {
                 problems.add(join.get("description", String.class) + " has no keyed state, so it loses a "
                         + "row's match if the job is rescaled or another subtask gets the row's update. Use "
@@ -138,22 +149,23 @@ final class StaleRows {
     }
 
     private void keepRows(PlanNode node, Supplier<Transformation<?>> step) {
-        String name = node.kind().equals("Sink") ? "Flink's upsert materializer" : "A " + node.kind();
+        String name = "Flink's " + (node.kind().equals("Sink") ? "upsert materializer" : node.kind());
         for (int index = 0; index < node.inputs().size(); index++) {
             var input = node.inputs().get(index);
-            if (node.ttlMs(index) == 0 || input.isInsertOnly()) {
+            long ttlMs = WITH_JOB_TTL.matcher(node.kind()).matches() ? jobTtlMs : node.ttlMs(index);
+            if (ttlMs == 0 || input.isInsertOnly()) {
                 continue;
             }
-            long ttlMs = RowLifetime.extend(node.ttlMs(index), input);
-            if (policy == Policy.WARN || !StateTtl.set(step.get(), index, ttlMs)) {
+            if (policy == Policy.WARN || node.kind().startsWith("Python")
+                    || !StateTtl.set(step.get(), index, RowLifetime.extend(ttlMs, input))) {
                 problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
                         + "Unset table.exec.state.ttl.");
-            } else if (ttlMs == RowLifetime.UNLIMITED_MS && input.readsEvents()) {
+            } else if (RowLifetime.growsWithEvents(input)) {
                 growing.add(name);
             }
         }
         if (node.kind().equals("TemporalJoin") && policy != Policy.WARN
-                && RowLifetime.isUnlimited(node.inputs().get(1))) {
+                && !node.inputs().get(1).readsEvents()) {
             StateTtl.disableCleanup(node);
         }
     }

@@ -28,6 +28,9 @@ final class StateTtl {
     }
 
     private static boolean setIn(Object owner, int input, long ttlMs) {
+        if (owner instanceof LookupFunctions.Keyed wrapper) {
+            return setIn(wrapper.planned(), input, ttlMs);
+        }
         var names = Fields.classes(owner).flatMap(type -> Arrays.stream(type.getDeclaredFields()))
                 .filter(field -> (field.getModifiers() & (Modifier.STATIC | Modifier.TRANSIENT)) == 0)
                 .map(Field::getName).toList();

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.nio.file.Path;
+import java.util.List;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.table.api.Schema;
@@ -18,6 +19,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** A query that cannot retract its rows is refused on request. An order's n is the key of its price. */
@@ -114,6 +116,8 @@ class StaleRowsTest extends SqlTestBase {
         "0, SUM(n) FROM (SELECT k, MAX(n) n FROM events GROUP BY k)",
         "0, SUM(p.n) FROM events e JOIN prices p ON e.k = p.k",
         "e.k, p.n FROM events e LEFT JOIN prices p ON e.n = p.k",
+        "0, SUM(n) FROM events e WHERE NOT EXISTS (SELECT * FROM prices p WHERE p.n = e.n)",
+        "k, SUM(n) FROM (SELECT * FROM orders UNION ALL VALUES (1, 1)) GROUP BY k",
     })
     void stateThatStaysBoundedNeedsNoWarning(String query) throws Throwable {
         String log = logOf(() -> plan(query, TTL));
@@ -125,10 +129,50 @@ class StaleRowsTest extends SqlTestBase {
         "k, SUM(n) FROM (SELECT * FROM orders UNION ALL SELECT * FROM events) GROUP BY k",
         "e.k, p.k FROM events e LEFT JOIN prices p ON e.n = p.n",
         "0, SUM(n) FROM (SELECT * FROM events ORDER BY n LIMIT 3)",
+        "0, SUM(n) FROM events WHERE n IN (SELECT MAX(n) FROM events GROUP BY k)",
     })
     void stateThatCanGrowWithTheEventsGetsAWarning(String query) throws Throwable {
         String log = logOf(() -> plan(query, TTL));
         assertTrue(log.contains("before target ignores its state's TTL"), log);
+    }
+
+    @Test
+    void matchesThatCanGrowWithTheEventsGetTheWarningToo() throws Throwable {
+        String query = "o.k, p.n FROM (SELECT *, PROCTIME() t FROM (SELECT * FROM events ORDER BY n LIMIT 3))"
+                + " o" + LOOKUP;
+        String log = logOf(() -> tables(TTL).explainSql("INSERT INTO target SELECT " + query));
+        assertTrue(log.contains("LookupJoin before target ignores its state's TTL"), log);
+    }
+
+    @Test
+    void aWindowThatFiresEarlyChangesItsRows() throws Throwable {
+        String query = "0, SUM(n) FROM (SELECT SUM(n) n FROM (SELECT *, PROCTIME() t FROM events) "
+                + "GROUP BY TUMBLE(t, INTERVAL '1' DAY))";
+        assertFalse(logOf(() -> plan(query, TTL)).contains("WARNING"));
+        String log = logOf(() -> plan(query, TTL, "table.exec.emit.early-fire.enabled=true",
+                "table.exec.emit.early-fire.delay=1s"));
+        assertTrue(log.contains("ignores its state's TTL"), log);
+    }
+
+    @ParameterizedTest
+    @CsvSource({"JOIN, false", "LEFT JOIN, true"})
+    void onlyAnInnerMultiJoinBoundsItsRows(String join, boolean warns) throws Throwable {
+        assumeTrue(IS_FLINK_2);
+        String query = "0, SUM(b.n + p.n) FROM events a %s events b ON a.k = b.k %<s prices p ON a.k = p.k";
+        String log = logOf(() -> plan(query.formatted(join), TTL, "table.optimizer.multi-join.enabled=true"));
+        assertEquals(warns, log.contains("ignores its state's TTL"), log);
+    }
+
+    @Test
+    void twoSinksShareALookupWithFlinksOwnMatches() {
+        var flink = tables(TTL, "table.optimizer.non-deterministic-update.strategy=TRY_RESOLVE");
+        recreate("other");
+        flink.executeSql("CREATE TEMPORARY VIEW joined AS SELECT o.k, p.n FROM live o" + LOOKUP);
+        var both = flink.createStatementSet();
+        for (String target : List.of("target", "other")) {
+            both.addInsertSql("INSERT INTO " + target + REFUSING + "n, SUM(k) FROM joined GROUP BY n");
+        }
+        assertDoesNotThrow(() -> both.explain());
     }
 
     @Test

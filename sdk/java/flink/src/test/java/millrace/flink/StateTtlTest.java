@@ -1,6 +1,7 @@
 package millrace.flink;
 
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.nio.file.Path;
 import org.apache.flink.core.execution.JobClient;
@@ -69,6 +70,12 @@ class StateTtlTest extends SqlTestBase {
             throws Exception {
         var flink = withChanges("table.exec.state.ttl=2ms", "pipeline.operator-chaining.enabled=false");
         expectChange(start(flink, "target SELECT " + query), before, after);
+    }
+
+    @Test
+    void aRunningTotalKeepsItsRows() throws Exception {
+        assumeTrue(IS_FLINK_2);
+        expectChange(run(REFUSING, "k, SUM(n) OVER (ORDER BY k) FROM orders", ""), "1=1 2=2", "2=1 3=3");
     }
 
     @ParameterizedTest
