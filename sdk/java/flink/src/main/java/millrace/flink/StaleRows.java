@@ -35,7 +35,6 @@ final class StaleRows {
     private static final Logger LOG = LoggerFactory.getLogger(StaleRows.class);
     // Among the needed columns, it means that a join counts the rows, so each update needs a retraction.
     private static final int ROW_COUNT = -1;
-
     // The plan does not state their TTL.
     private static final Pattern WITH_JOB_TTL =
             Pattern.compile("OverAggregate|GroupTableAggregate|PythonGroup(Table)?Aggregate");
@@ -44,7 +43,7 @@ final class StaleRows {
     private final long jobTtlMs;
     private final Policy policy;
     private final Set<String> problems = new LinkedHashSet<>();
-    // The operators whose state can now grow with the number of events.
+    // The operators whose state can grow with the number of events.
     private final Set<String> growing = new LinkedHashSet<>();
     // The joins that must store their matches, with the columns needed of each.
     private final Map<PlanNode, Set<Integer>> joins = new LinkedHashMap<>();
@@ -69,9 +68,9 @@ final class StaleRows {
         } catch (RuntimeException error) {
             query.problems.add("Its plan could not be checked: " + error);
         }
-        query.growing.forEach(name -> warn(name + " before " + target.stream() + " ignores its state's TTL, "
-                + "because its rows can change at any time. To let them expire, and accept stale rows, set "
-                + "'sink.refuse-stale-rows' = 'false'."));
+        query.growing.forEach(name -> warn("The state of " + target.stream() + "'s query can grow with its "
+                + "events. " + name + " ignores its state's TTL, because its rows can change at any time. To "
+                + "let them expire, and accept stale rows, set 'sink.refuse-stale-rows' = 'false'."));
         if (query.problems.isEmpty()) {
             return;
         }
@@ -159,7 +158,7 @@ final class StaleRows {
             if (policy == Policy.WARN || node.kind().startsWith("Python")
                     || !StateTtl.set(step.get(), index, RowLifetime.extend(ttlMs, input))) {
                 problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
-                        + "Unset table.exec.state.ttl.");
+                        + "Unset " + (policy == Policy.WARN ? "sink.refuse-stale-rows." : "that TTL."));
             } else if (RowLifetime.growsWithEvents(input)) {
                 growing.add(name);
             }

@@ -133,7 +133,7 @@ class StaleRowsTest extends SqlTestBase {
     })
     void stateThatCanGrowWithTheEventsGetsAWarning(String query) throws Throwable {
         String log = logOf(() -> plan(query, TTL));
-        assertTrue(log.contains("before target ignores its state's TTL"), log);
+        assertTrue(log.contains("target's query can grow with its events"), log);
     }
 
     @Test
@@ -141,7 +141,7 @@ class StaleRowsTest extends SqlTestBase {
         String query = "o.k, p.n FROM (SELECT *, PROCTIME() t FROM (SELECT * FROM events ORDER BY n LIMIT 3))"
                 + " o" + LOOKUP;
         String log = logOf(() -> tables(TTL).explainSql("INSERT INTO target SELECT " + query));
-        assertTrue(log.contains("LookupJoin before target ignores its state's TTL"), log);
+        assertTrue(log.contains("LookupJoin ignores its state's TTL"), log);
     }
 
     @Test
