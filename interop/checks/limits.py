@@ -39,13 +39,17 @@ for _ in sys.stdin:
 """
 COMMIT = """
 BYTES = (48 << 20) - 1000
-stream, table = db.stream("events"), db.table("rows")
+stream, compressed, table = db.stream("events"), db.stream("compressed"), db.table("rows")
 def commit(count, call):
     db.run(lambda tx: [call(tx, n) for n in range(count)], timeout=120)
 """
 NATIVE = {
     "one record": "commit(1, lambda tx, n: tx.append(stream, os.urandom(BYTES)))",
     "tiny records": "commit(BYTES // 25, lambda tx, n: tx.append(stream, b'x'))",
+    "compressed records": """
+text = lambda n: b" ".join(b"%d" % (n * word * 2654435761 % 99991) for word in range(1, 16))[:76]
+commit(BYTES // 100, lambda tx, n: tx.append(compressed, text(n)))
+""",
     "tiny rows": "commit(BYTES // 33, lambda tx, n: tx.put(table, b'%08d' % n, b'x'))",
     "longest keys": "commit(BYTES // 20_520, lambda tx, n: tx.put(table, b'%010231d' % n, b'x'))",
     "reads and writes": """
@@ -69,6 +73,8 @@ def check(context: Context) -> str:
     options = ["--memory-bytes", str(BUDGET_BYTES)]
     cluster = Millrace(context, 3, profile="release", api=True, replication=3, options=options)
     cluster.wait_until_replicated()
+    cluster.cli("stream", "create", "compressed")
+    cluster.cli("stream", "compress", "compressed", "zstd")
     frontend = Frontend(context, cluster, profile="release")
     python = ("env", f"PYTHONPATH={install_package(context)}", sys.executable, "-c")
     programs = {name: CONNECT + COMMIT + text for name, text in NATIVE.items()}

@@ -323,7 +323,12 @@ impl Proxy {
         form: Form,
         refusal: Option<Refusal>,
     ) {
-        let bytes = if refusal.is_none() { request_bytes(&request) + form.bytes() } else { 0 };
+        // These blocks already exist, so they delay later requests instead of refusing this one.
+        let compressed_bytes = self.prepared.as_ref().map_or(0, |of| of.blocks.bytes());
+        let bytes = match refusal {
+            None => request_bytes(&request) + form.bytes() + compressed_bytes,
+            Some(_) => 0,
+        };
         let transaction = Transaction {
             client,
             id_scope: request.id.map(|id| self.id_scope.of(id)).unwrap_or_default(),

@@ -15,7 +15,7 @@ use common::catalog::Entry;
 use common::internal::Deletions;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
-use common::{Cx, Endpoint, IdScope, Mark, ShareMove, StreamId, Time, Version, WallTime};
+use common::{Cx, Endpoint, IdScope, Mark, Message, ShareMove, StreamId, Time, Version, WallTime};
 use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
@@ -92,6 +92,15 @@ pub(crate) enum Form {
 }
 
 impl Form {
+    pub(crate) fn of(message: &Message) -> Self {
+        match message {
+            Message::AppendBatch(_) => Self::Appends,
+            Message::CommitBatch(batch) => Self::Batch(batch.indexes.clone()),
+            Message::KafkaCommit(commit) => Self::Kafka(commit.batches.clone()),
+            _ => Self::Single,
+        }
+    }
+
     /// The index of a section's transaction in its validated request.
     pub(crate) fn index_of(&self, section: usize) -> u16 {
         match self {
@@ -118,6 +127,11 @@ impl Transaction {
     pub(crate) fn position_count(&self) -> u16 {
         let last = self.request.sections.len().checked_sub(1).filter(|_| self.failed.is_none());
         1 + last.map_or(0, |last| self.form.index_of(last))
+    }
+
+    /// Its compressed blocks are valid only at the first position.
+    fn must_begin_batch(&self) -> bool {
+        self.prepared.as_ref().is_some_and(|of| !of.blocks.is_empty())
     }
 }
 
@@ -263,11 +277,10 @@ impl Proxy {
         let (mut taken, mut bytes) = (Vec::with_capacity(count), 0);
         let mut room = cx.knobs.batch_transactions_max;
         while bytes < cx.knobs.batch_bytes_max
-            && self
-                .gathering
-                .transactions
-                .front()
-                .is_some_and(|next| u64::from(next.position_count()) <= room)
+            && self.gathering.transactions.front().is_some_and(|next| {
+                u64::from(next.position_count()) <= room
+                    && (taken.is_empty() || !next.must_begin_batch())
+            })
             && let Some(transaction) = self.gathering.transactions.pop_front()
         {
             let charged = transaction.charge.bytes();

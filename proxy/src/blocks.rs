@@ -20,29 +20,30 @@
 //! A header names the id's [owner](common::IdScope), if it has one. A client's batch has one such record,
 //! at the index of its first transaction.
 
+mod compress;
+
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::catalog::Catalog;
-use common::internal::pack_kafka;
-use common::message::{CommitKind, PushBlock};
-use common::packed::{Compression, pack, pack_zstd};
+use common::internal::has_kafka_batches;
+use common::message::{CommitKind, PushBlock, SectionEntry};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
-use common::{Cx, Knobs, Mark, Payload, StreamId};
+use common::{Cx, Mark, Payload, StreamId};
 
-use crate::batch::{Transaction, with_indexes};
+use self::compress::Codec;
+pub(crate) use self::compress::CompressedBlocks;
+use crate::batch::{Form, Transaction, with_indexes};
 
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
-/// Smaller blocks gain too little from zstd.
-const ZSTD_BYTES_MIN: usize = 200;
 
-type Packer = fn(&[u8]) -> Option<Bytes>;
+type SectionHeader = [u8; SECTION_HEADER_BYTES];
 
 /// The sections of one stream, before they are copied together.
 #[derive(Default)]
 struct Block<'a> {
-    sections: Vec<([u8; SECTION_HEADER_BYTES], &'a [u8])>,
+    sections: Vec<(SectionHeader, &'a [u8])>,
     /// Of the sections that came with some.
     kafka_batches: Vec<Bytes>,
     record_count: u32,
@@ -56,6 +57,9 @@ pub(crate) fn assemble(
     catalog: &Catalog,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
+    let first = transactions.first_mut().filter(|of| of.failed.is_none());
+    let compressed = first.and_then(|of| of.prepared.as_mut());
+    let compressed = compressed.map(|of| core::mem::take(&mut of.blocks)).unwrap_or_default();
     let payloads = transactions.iter_mut().map(|of| match of.failed {
         None => core::mem::take(&mut of.request.payload),
         Some(_) => Payload::new(),
@@ -69,22 +73,21 @@ pub(crate) fn assemble(
         if transaction.failed.is_some() {
             continue;
         }
-        let mut rest = &payload[..];
-        transaction.ordinals.reserve(transaction.request.sections.len());
+        let Transaction { request, form, ordinals, .. } = &mut *transaction;
+        ordinals.reserve(request.sections.len());
         value.clear();
-        for (number, section) in transaction.request.sections.iter().enumerate() {
-            let records = rest
-                .split_off(..section.bytes as usize)
-                .expect("admission control has checked the sections");
-            let block = streams.entry(section.stream).or_default();
-            transaction.ordinals.push(block.record_count);
-            value.put_u64_le(section.stream.0);
-            value.put_u32_le(block.record_count);
-            value.put_u32_le(section.record_count);
-            block.add(index + transaction.form.index_of(number), section.record_count, records);
-            block.kafka_batches.extend(transaction.form.kafka_batches(section.stream));
-        }
-        assert!(rest.is_empty(), "the sections of {index} are its payload");
+        add_sections(
+            &mut streams,
+            index,
+            (&request.sections, payload),
+            form,
+            |section, ordinal| {
+                ordinals.push(ordinal);
+                value.put_u64_le(section.stream.0);
+                value.put_u32_le(ordinal);
+                value.put_u32_le(section.record_count);
+            },
+        );
         if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {
             let (start, headers) = (ids.len(), transaction.id_scope.to_headers());
             encode_fields(&mut ids, Op::Put, None, (&id.0, &value), &headers);
@@ -94,29 +97,54 @@ pub(crate) fn assemble(
     for (index, range) in id_ranges {
         streams.entry(StreamId::IDS).or_default().add(index, 1, &ids[range]);
     }
-    lay_out(cx, catalog, &streams)
+    lay_out(cx, catalog, &streams, compressed)
+}
+
+/// Adds those of the transaction at `index`, and reports each one's ordinal.
+fn add_sections<'a>(
+    streams: &mut BTreeMap<StreamId, Block<'a>>,
+    index: u16,
+    (sections, mut payload): (&[SectionEntry], &'a [u8]),
+    form: &Form,
+    mut note_ordinal: impl FnMut(&SectionEntry, u32),
+) {
+    for (number, section) in sections.iter().enumerate() {
+        let records = payload
+            .split_off(..section.bytes as usize)
+            .expect("admission control has checked the sections");
+        let block = streams.entry(section.stream).or_default();
+        note_ordinal(section, block.record_count);
+        block.add(index + form.index_of(number), section.record_count, records);
+        block.kafka_batches.extend(form.kafka_batches(section.stream));
+    }
+    assert!(payload.is_empty(), "the sections of {index} are its payload");
 }
 
 fn lay_out(
     cx: &mut Cx<'_>,
     catalog: &Catalog,
     streams: &BTreeMap<StreamId, Block<'_>>,
+    mut compressed: CompressedBlocks,
 ) -> Vec<(PushBlock, Bytes)> {
     let knobs = cx.knobs;
     let plain = streams
         .iter()
-        .filter(|(stream, block)| packer(knobs, catalog, **stream, block.bytes).is_none());
+        .filter(|(stream, block)| Codec::of(knobs, catalog, **stream, block.bytes).is_none());
     let mut shared = BytesMut::with_capacity(plain.map(|(_, block)| block.bytes).sum());
     let mut blocks = Vec::with_capacity(streams.len());
     for (&stream, block) in streams {
-        let body = match packer(knobs, catalog, stream, block.bytes) {
+        let body = match Codec::of(knobs, catalog, stream, block.bytes) {
             None => block.copy_to(&mut shared),
-            Some(pack) => {
-                // In the shared buffer, the other blocks would keep these bytes in memory.
-                let raw = block.copy_to(&mut BytesMut::with_capacity(block.bytes));
-                let packed = block.pack_as_produced(cx, &raw).or_else(|| pack(&raw));
-                packed.inspect(|_| cx.mark(Mark::BlockPacked)).unwrap_or(raw)
-            }
+            Some(codec) => match compressed.take_or_compress(knobs, stream, (block, codec)) {
+                Some(body) => {
+                    if has_kafka_batches(&body) {
+                        cx.mark(Mark::KafkaBatchesStored);
+                    }
+                    cx.mark(Mark::BlockPacked);
+                    body
+                }
+                None => block.to_bytes(),
+            },
         };
         let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");
         let (record_count, checksum) = (block.record_count, crc32c::crc32c(&body));
@@ -133,12 +161,13 @@ impl<'a> Block<'a> {
         self.bytes += SECTION_HEADER_BYTES + records.len();
     }
 
-    fn pack_as_produced(&self, cx: &mut Cx<'_>, raw: &Bytes) -> Option<Bytes> {
-        let is_large = (1..=self.bytes as u64).contains(&cx.knobs.kafka_block_bytes_min);
-        if !is_large || self.kafka_batches.is_empty() {
-            return None;
-        }
-        pack_kafka(raw, &self.kafka_batches).inspect(|_| cx.mark(Mark::KafkaBatchesStored))
+    fn headers(&self) -> impl Iterator<Item = SectionHeader> {
+        self.sections.iter().map(|(header, _)| *header)
+    }
+
+    /// In a buffer of its own, which the other blocks do not keep in memory.
+    fn to_bytes(&self) -> Bytes {
+        self.copy_to(&mut BytesMut::with_capacity(self.bytes))
     }
 
     fn copy_to(&self, buffer: &mut BytesMut) -> Bytes {
@@ -148,13 +177,4 @@ impl<'a> Block<'a> {
         }
         buffer.split().freeze()
     }
-}
-
-/// System blocks stay uncompressed: they are small, and are read while a log opens.
-fn packer(knobs: &Knobs, catalog: &Catalog, stream: StreamId, bytes: usize) -> Option<Packer> {
-    if bytes >= ZSTD_BYTES_MIN && catalog.compression(stream) == Compression::Zstd {
-        return Some(pack_zstd);
-    }
-    let is_large = (1..=bytes as u64).contains(&knobs.packed_block_bytes_min);
-    (is_large && !stream.is_system()).then_some(pack)
 }

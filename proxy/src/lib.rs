@@ -17,7 +17,7 @@
 //! | `catalog` | the catalog check; the proxy's replica of the catalog, and the node's |
 //! | `tables` | the rules for writes to tables and internal streams |
 //! | `ends` | the conflict keys that Kafka's conditional produce needs |
-//! | `prepare` | the checks of each record, for another thread |
+//! | `prepare` | the checks and compression of records, for another thread |
 //! | `uploads` | the records of large requests that have failed, for their retries |
 //! | `reservations` | the keys that transactions which keep losing have reserved |
 //! | `throttle` | the rates of tables whose servers lag |

@@ -1,6 +1,6 @@
-//! The checks of a request that take time for each record, as a pure function for any thread.
+//! The work on a request that takes time for each record, as a pure function for any thread.
 //!
-//! The proxy makes the same checks for a request that comes without the result, or whose streams the given
+//! The proxy does the same work for a request that comes without the result, or whose streams the given
 //! catalog lacked.
 
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use common::schema::Schema;
 use common::transaction::{validate, validate_appends, validate_batch};
 use common::{InjectedBug, Knobs, Message, Ranges, Refusal, StreamId};
 
+use crate::batch::Form;
+use crate::blocks::CompressedBlocks;
 use crate::catalog::what_it_changes;
 use crate::{schemas, tables};
 
@@ -23,6 +25,8 @@ pub struct Prepared {
     verdicts: Vec<(usize, Arc<Schema>, Result<(), Refusal>)>,
     /// The write ranges that its rows need, and that it does not declare.
     pub(crate) table_writes: Option<Result<Ranges, Refusal>>,
+    /// Empty unless the request is large.
+    pub(crate) blocks: CompressedBlocks,
     /// The request's own reads and writes.
     ranges: [Ranges; 2],
 }
@@ -68,6 +72,9 @@ pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Pr
         let is_table = |stream| kind(stream) == Some(Kind::Table);
         prepared.table_writes = Some(tables::missing_writes(knobs, request, is_table));
     }
+    if is_large_upload(request, knobs) {
+        prepared.blocks = CompressedBlocks::of(knobs, catalog, request, &Form::of(message));
+    }
     Some(prepared)
 }
 
@@ -90,7 +97,7 @@ impl Prepared {
         {
             return self;
         }
-        Self { verdicts: self.verdicts, ..Self::default() }
+        Self { verdicts: self.verdicts, blocks: self.blocks, ..Self::default() }
     }
 }
 

@@ -68,10 +68,11 @@ impl Uploads {
         }
         self.0.remove(&client);
         let CommitRequest { request, sections, payload, .. } = request.clone();
-        let bytes = self.0.values().map(|of| of.payload.len()).sum::<usize>() + payload.len();
-        if bytes as u64 <= cx.knobs.proxy_bytes_max / 4 {
-            let until = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
-            self.0.insert(client, Upload { request, sections, payload, prepared, until });
+        let until = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
+        let upload = Upload { request, sections, payload, prepared, until };
+        let bytes = self.0.values().chain([&upload]).map(Upload::bytes).sum::<u64>();
+        if bytes <= cx.knobs.proxy_bytes_max / 4 {
+            self.0.insert(client, upload);
         }
     }
 
@@ -81,5 +82,11 @@ impl Uploads {
 
     pub(crate) fn forget(&mut self, peer: Peer) {
         self.0.retain(|client, _| client.peer() != peer);
+    }
+}
+
+impl Upload {
+    fn bytes(&self) -> u64 {
+        self.payload.len() as u64 + self.prepared.as_ref().map_or(0, |of| of.blocks.bytes())
     }
 }

@@ -1,8 +1,11 @@
 //! Large requests: their repetition without records, and their checks on another thread.
 
+use bytes::Bytes;
 use common::Code;
 use common::catalog::{Catalog, Kind};
 use common::message::{CommitBatch, RepeatCommit};
+use common::packed::Compression;
+use common::record::{Section, records, sections};
 use common::table::conflict_key;
 
 use super::cases::{code, is_committed};
@@ -56,6 +59,59 @@ fn each_member_of_a_prepared_batch_is_checked_against_the_schema() {
     let request = with_records(CommitRequest { read_version, ..request(2) }, &members);
     send_prepared(&mut world, &catalog, CommitBatch { request, indexes: vec![0, 1] }.into());
     assert_eq!(world.refusals(client(1)), [(2, Code::SchemaMismatch)]);
+}
+
+#[test]
+fn a_large_request_begins_a_batch_with_the_block_that_was_prepared() {
+    let blocks = blocks_of_burst(&[Sent::Small, Sent::Prepared { with_zstd: false }]);
+    assert_eq!(blocks, [vec![b's'], vec![b'p']]);
+}
+
+#[test]
+fn a_prepared_block_is_not_used_with_another_codec_or_further_sections() {
+    assert_eq!(blocks_of_burst(&[Sent::Prepared { with_zstd: true }]), [vec![b'r']]);
+    let blocks = blocks_of_burst(&[Sent::Prepared { with_zstd: false }, Sent::Small]);
+    assert_eq!(blocks, [vec![b'r', b's']]);
+}
+
+enum Sent {
+    /// Of `s`.
+    Small,
+    /// Of `r`, with the result for a request of `p`, which shows who has compressed the block.
+    Prepared { with_zstd: bool },
+}
+
+/// The first byte of each section, by block. The proxy compresses with LZ4.
+fn blocks_of_burst(requests: &[Sent]) -> Vec<Vec<u8>> {
+    let knobs = Knobs { packed_block_bytes_min: 100, ..Knobs::small() };
+    let mut world = World::serving(one(), knobs, CALM, 1);
+    for (sent, number) in requests.iter().zip(1..) {
+        let of = |letter: &str, count| Message::from(append(number, &letter.repeat(count)));
+        let message = match sent {
+            Sent::Small => of("s", 1),
+            Sent::Prepared { with_zstd } => {
+                let mut catalog = world.proxies[0].catalog.get().clone();
+                if *with_zstd {
+                    let change = catalog.compression_change(STREAM, Compression::Zstd).unwrap();
+                    catalog.apply(&change.to_record()).unwrap();
+                }
+                let prepared = prepare(&world.knobs, &catalog, &of("p", 5000));
+                world.proxies[0].set_prepared(prepared.map(Box::new));
+                of("r", 5000)
+            }
+        };
+        world.step_machine(
+            proxy(0),
+            Event::Message { from: client(1), epoch: Epoch::ZERO, message },
+        );
+    }
+    world.run_for(50);
+    let blocks = world.logs[0].versions.values().flat_map(|(_, blocks)| blocks);
+    let letters = |body: &Bytes| {
+        let first = |of: &Section| records(&of.records).next().unwrap().unwrap().value[0];
+        Vec::from_iter(sections(body).unwrap().iter().map(first))
+    };
+    blocks.filter(|of| of.stream == STREAM).map(|of| letters(&of.body)).collect()
 }
 
 fn send_prepared(world: &mut World, catalog: &Catalog, message: Message) {
