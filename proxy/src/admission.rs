@@ -323,7 +323,7 @@ impl Proxy {
         form: Form,
         refusal: Option<Refusal>,
     ) {
-        // These blocks already exist, so they delay later requests instead of refusing this one.
+        // They count only against later requests, or one of the largest size might never be admitted.
         let compressed_bytes = self.prepared.as_ref().map_or(0, |of| of.blocks.bytes());
         let bytes = match refusal {
             None => request_bytes(&request) + form.bytes() + compressed_bytes,

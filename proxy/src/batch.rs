@@ -129,9 +129,9 @@ impl Transaction {
         1 + last.map_or(0, |last| self.form.index_of(last))
     }
 
-    /// Its compressed blocks are valid only at the first position.
-    fn must_begin_batch(&self) -> bool {
-        self.prepared.as_ref().is_some_and(|of| !of.blocks.is_empty())
+    /// Its blocks are already compressed, so no other transaction can join them.
+    fn needs_own_batch(&self) -> bool {
+        self.prepared.as_ref().is_some_and(|of| of.has_blocks())
     }
 }
 
@@ -279,7 +279,9 @@ impl Proxy {
         while bytes < cx.knobs.batch_bytes_max
             && self.gathering.transactions.front().is_some_and(|next| {
                 u64::from(next.position_count()) <= room
-                    && (taken.is_empty() || !next.must_begin_batch())
+                    && taken.first().is_none_or(|first: &Transaction| {
+                        !first.needs_own_batch() && !next.needs_own_batch()
+                    })
             })
             && let Some(transaction) = self.gathering.transactions.pop_front()
         {

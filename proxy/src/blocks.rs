@@ -38,12 +38,10 @@ use crate::batch::{Form, Transaction, with_indexes};
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
 
-type SectionHeader = [u8; SECTION_HEADER_BYTES];
-
 /// The sections of one stream, before they are copied together.
 #[derive(Default)]
 struct Block<'a> {
-    sections: Vec<(SectionHeader, &'a [u8])>,
+    sections: Vec<([u8; SECTION_HEADER_BYTES], &'a [u8])>,
     /// Of the sections that came with some.
     kafka_batches: Vec<Bytes>,
     record_count: u32,
@@ -57,9 +55,10 @@ pub(crate) fn assemble(
     catalog: &Catalog,
     transactions: &mut [Transaction],
 ) -> Vec<(PushBlock, Bytes)> {
-    let first = transactions.first_mut().filter(|of| of.failed.is_none());
-    let compressed = first.and_then(|of| of.prepared.as_mut());
-    let compressed = compressed.map(|of| core::mem::take(&mut of.blocks)).unwrap_or_default();
+    let compressed = match transactions {
+        [Transaction { prepared: Some(of), failed: None, .. }] => core::mem::take(&mut of.blocks),
+        _ => CompressedBlocks::default(),
+    };
     let payloads = transactions.iter_mut().map(|of| match of.failed {
         None => core::mem::take(&mut of.request.payload),
         Some(_) => Payload::new(),
@@ -100,7 +99,7 @@ pub(crate) fn assemble(
     lay_out(cx, catalog, &streams, compressed)
 }
 
-/// Adds those of the transaction at `index`, and reports each one's ordinal.
+/// Adds the sections of the transaction at `index`, and reports each one's ordinal.
 fn add_sections<'a>(
     streams: &mut BTreeMap<StreamId, Block<'a>>,
     index: u16,
@@ -159,10 +158,6 @@ impl<'a> Block<'a> {
         self.record_count =
             self.record_count.checked_add(record_count).expect("fewer than 2^32 records");
         self.bytes += SECTION_HEADER_BYTES + records.len();
-    }
-
-    fn headers(&self) -> impl Iterator<Item = SectionHeader> {
-        self.sections.iter().map(|(header, _)| *header)
     }
 
     /// In a buffer of its own, which the other blocks do not keep in memory.

@@ -79,6 +79,12 @@ pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Pr
 }
 
 impl Prepared {
+    /// Whether it has compressed the request's records.
+    #[must_use]
+    pub fn has_blocks(&self) -> bool {
+        !self.blocks.is_empty()
+    }
+
     /// `None` unless the section's records were checked against this schema.
     pub(crate) fn verdict(
         &self,

@@ -50,7 +50,8 @@ impl Proxy {
 }
 
 impl Uploads {
-    /// They take at most a quarter of `proxy_bytes_max` beside the open requests.
+    /// Beside the open requests, they take at most a quarter of `proxy_bytes_max`, and as much again for
+    /// their compressed blocks.
     pub(crate) fn keep(
         &mut self,
         cx: &Cx<'_>,
@@ -68,11 +69,10 @@ impl Uploads {
         }
         self.0.remove(&client);
         let CommitRequest { request, sections, payload, .. } = request.clone();
-        let until = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
-        let upload = Upload { request, sections, payload, prepared, until };
-        let bytes = self.0.values().chain([&upload]).map(Upload::bytes).sum::<u64>();
-        if bytes <= cx.knobs.proxy_bytes_max / 4 {
-            self.0.insert(client, upload);
+        let bytes = self.0.values().map(|of| of.payload.len()).sum::<usize>() + payload.len();
+        if bytes as u64 <= cx.knobs.proxy_bytes_max / 4 {
+            let until = cx.now.plus(Duration::from_millis(cx.knobs.client_timeout_ms));
+            self.0.insert(client, Upload { request, sections, payload, prepared, until });
         }
     }
 
@@ -82,11 +82,5 @@ impl Uploads {
 
     pub(crate) fn forget(&mut self, peer: Peer) {
         self.0.retain(|client, _| client.peer() != peer);
-    }
-}
-
-impl Upload {
-    fn bytes(&self) -> u64 {
-        self.payload.len() as u64 + self.prepared.as_ref().map_or(0, |of| of.blocks.bytes())
     }
 }

@@ -10,20 +10,19 @@ use common::message::CommitRequest;
 use common::packed::{Compression, pack, pack_zstd};
 use common::{Knobs, StreamId};
 
-use super::{Block, SectionHeader, add_sections};
+use super::{Block, add_sections};
 use crate::batch::Form;
 
 /// Smaller blocks gain too little from zstd.
 const ZSTD_BYTES_MIN: usize = 200;
 
-/// The compressed blocks of a request, for a batch that begins with it.
+/// The compressed blocks of a request, for a batch that has no other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CompressedBlocks(BTreeMap<StreamId, Compressed>);
 
 #[derive(Clone, Debug)]
 struct Compressed {
     codec: Codec,
-    headers: Vec<SectionHeader>,
     /// `None` if it is not smaller.
     body: Option<Bytes>,
 }
@@ -48,7 +47,7 @@ impl CompressedBlocks {
         let compress = |(stream, block): (StreamId, Block<'_>)| {
             let codec = Codec::of(knobs, catalog, stream, block.bytes)?;
             let body = codec.compress(knobs, &block);
-            Some((stream, Compressed { codec, headers: block.headers().collect(), body }))
+            Some((stream, Compressed { codec, body }))
         };
         Self(streams.into_iter().filter_map(compress).collect())
     }
@@ -61,8 +60,7 @@ impl CompressedBlocks {
         self.0.values().flat_map(|of| &of.body).map(|body| body.len() as u64).sum()
     }
 
-    /// `None` if the block does not get smaller. It is compressed again if the stream's codec has changed,
-    /// or another transaction of the batch writes the stream too.
+    /// `None` if the block does not get smaller. The stream's codec may have changed meanwhile.
     pub(super) fn take_or_compress(
         &mut self,
         knobs: &Knobs,
@@ -70,11 +68,7 @@ impl CompressedBlocks {
         (block, codec): (&Block<'_>, Codec),
     ) -> Option<Bytes> {
         match self.0.remove(&stream) {
-            Some(known)
-                if known.codec == codec && block.headers().eq(known.headers.iter().copied()) =>
-            {
-                known.body
-            }
+            Some(known) if known.codec == codec => known.body,
             _ => codec.compress(knobs, block),
         }
     }

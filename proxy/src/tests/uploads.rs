@@ -62,16 +62,14 @@ fn each_member_of_a_prepared_batch_is_checked_against_the_schema() {
 }
 
 #[test]
-fn a_large_request_begins_a_batch_with_the_block_that_was_prepared() {
-    let blocks = blocks_of_burst(&[Sent::Small, Sent::Prepared { with_zstd: false }]);
-    assert_eq!(blocks, [vec![b's'], vec![b'p']]);
+fn a_large_request_has_its_own_batch_with_the_block_that_was_prepared() {
+    let blocks = blocks_of_burst(&[Sent::Small, Sent::Prepared { with_zstd: false }, Sent::Small]);
+    assert_eq!(blocks, [b"s", b"p", b"s"]);
 }
 
 #[test]
-fn a_prepared_block_is_not_used_with_another_codec_or_further_sections() {
-    assert_eq!(blocks_of_burst(&[Sent::Prepared { with_zstd: true }]), [vec![b'r']]);
-    let blocks = blocks_of_burst(&[Sent::Prepared { with_zstd: false }, Sent::Small]);
-    assert_eq!(blocks, [vec![b'r', b's']]);
+fn a_block_that_was_prepared_with_another_codec_is_not_used() {
+    assert_eq!(blocks_of_burst(&[Sent::Prepared { with_zstd: true }]), [b"r"]);
 }
 
 enum Sent {

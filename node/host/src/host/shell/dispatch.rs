@@ -143,6 +143,8 @@ impl Shell {
                 && self.feature_level().has(Feature::KafkaBlocks))
         {
             envelope.message = commit.request.clone().into();
+            // It may have blocks that were made of the batches.
+            self.prepared.take_if(|(_, prepared)| prepared.has_blocks());
         }
         if known.caller.is_some() {
             return self.authorize([(id, envelope, None)]);
