@@ -158,7 +158,7 @@ final class StaleRows {
             if (policy == Policy.WARN || node.kind().startsWith("Python")
                     || !StateTtl.set(step.get(), index, RowLifetime.extend(ttlMs, input))) {
                 problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
-                        + "Unset " + (policy == Policy.WARN ? "sink.refuse-stale-rows." : "that TTL."));
+                        + "Unset that TTL" + (policy == Policy.WARN ? " or sink.refuse-stale-rows." : "."));
             } else if (RowLifetime.growsWithEvents(input)) {
                 growing.add(name);
             }
