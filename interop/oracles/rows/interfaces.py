@@ -59,6 +59,7 @@ class Interfaces:
         self.operator = Operator(self.cluster, [self.frontend, self._cached, self._uncached])
         self.calls = count()
         self.is_restored = False
+        self.is_salvaged = False
 
     @property
     def sdk(self) -> millrace.Database:
@@ -87,6 +88,10 @@ class Interfaces:
         """What the operator does for a consumer or Kafka group without rows."""
         if self.is_restored:
             self.cluster.cli("cluster", "accept-restore", "--new-consumer", consumer)
+
+    def has_cursor(self, consumer: str) -> bool:
+        streams = map(json.loads, self.cluster.cli("cursor", "list", "-o", "json").splitlines())
+        return any(cursor["cursor"] == consumer for stream in streams for cursor in stream["cursors"])
 
     def sql(self, statements: str) -> list[Row]:
         with self.frontend.connect() as session:

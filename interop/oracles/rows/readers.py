@@ -65,6 +65,9 @@ def sdk_subscription(subject: Subject, replica: Replica) -> Result:
     skips_record = subject.via.bug is RowsBug.SKIPPED_RECORD and bool(replica.position)
     if not replica.position:
         replica.position = f"copy-of-{subject.name}"
+        # A salvage loses even an old cursor if compaction has moved its record to a lost segment.
+        if subject.via.is_salvaged and not subject.via.has_cursor(replica.position):
+            subject.via.admit(replica.position)
         subject.via.sdk.unsubscribe(replica.position, subject.handle())
     return subscribe(subject, replica, skips_record=skips_record)
 

@@ -101,6 +101,7 @@ def lose_writes(via: Interfaces, trials: list[Trial], name: str, lose: RollBack)
     concurrently(trials, lambda trial: trial.step("writes_to_lose"))
     lose()
     via.is_restored = True
+    via.is_salvaged = name == "salvage"
 
     def roll_back(subject: Subject) -> None:
         subject.model = models[subject]
