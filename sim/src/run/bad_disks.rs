@@ -5,9 +5,7 @@
 //! on, and ends as [`BEYOND_PROMISE`] only if
 //!
 //! - a log that lost announced versions decided RV in such a recovery,
-//! - a trim is missing after such a recovery,
-//! - the cluster stalls because a log server was lost for good just as a recovery left out its other
-//!   replicas, or
+//! - a trim is missing after such a recovery, or
 //! - a node halts naming the loss, or the cluster stalls after a warning of damage, while the damaged and the
 //!   absent log servers are that many.
 
@@ -116,10 +114,7 @@ impl Run {
     pub(super) fn left_promise(&self, violation: &Violation) -> bool {
         match violation.rule {
             "I13.forgotten" => self.bad_disks.had_too_few,
-            "O16.liveness" => {
-                self.has_lost_last_replica()
-                    || (!self.bad_disks.warned.is_empty() && self.is_beyond_promise(None))
-            }
+            "O16.liveness" => !self.bad_disks.warned.is_empty() && self.is_beyond_promise(None),
             rule => rule == BEYOND_PROMISE,
         }
     }
@@ -213,16 +208,6 @@ impl Run {
             violated!(BEYOND_PROMISE, "{epoch} begins at {version}");
         }
         Ok(())
-    }
-
-    /// A node is lost only while the register names no other as absent. But a generation that it has
-    /// acknowledged can still be on its way there, and no recovery can then prove what was committed.
-    fn has_lost_last_replica(&self) -> bool {
-        let last = self.world.register_state().generations.pop();
-        last.zip(self.world.lost()).is_some_and(|(last, lost)| {
-            let spare_count = usize::from(last.replication).saturating_sub(1);
-            last.log_servers.contains(&lost) && last.absent.len() >= spare_count.max(1)
-        })
     }
 
     /// Whether `replication` log servers are damaged or absent, counting `next` as damaged.
