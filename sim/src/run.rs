@@ -396,6 +396,7 @@ impl Run {
         holds: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
         let deadline = self.world.now().plus_ns(ms_max * MS);
+        self.return_last_replica();
         while !holds(self) {
             if self.world.now() >= deadline {
                 violated!(

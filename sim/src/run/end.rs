@@ -9,7 +9,6 @@ use crate::oracle::Violation;
 
 impl Run {
     pub(super) fn through_end(&mut self) -> Result<(), Violation> {
-        self.return_last_replica();
         self.work_during_change()?;
         self.world.say(|| "end".to_owned());
         self.shared.borrow_mut().is_stopping = true;
@@ -62,9 +61,10 @@ impl Run {
 
     /// A recovery may leave out a stream's other replicas just as a node that it has recruited is lost. The
     /// cluster must then wait for that node, and continue without a loss once it is back.
-    fn return_last_replica(&mut self) {
+    pub(super) fn return_last_replica(&mut self) {
+        let Some(lost) = self.world.lost().filter(|_| self.calm_since.is_some()) else { return };
         let mut state = self.world.register_state();
-        let Some((lost, last)) = self.world.lost().zip(state.generations.pop()) else { return };
+        let Some(last) = state.generations.pop() else { return };
         let missing = last.absent.iter().copied().chain([lost]);
         if last.log_servers.contains(&lost)
             && !last.absent.is_empty()
