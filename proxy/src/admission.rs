@@ -44,7 +44,7 @@ use std::collections::{BTreeMap, VecDeque};
 use common::message::{
     CommitKind, CommitOutcome, CommitReply, CommitRequest, LaneOrder, LogState, Refused,
 };
-use common::transaction::{request_bytes, validate, validate_appends, validate_batch};
+use common::transaction::request_bytes;
 use common::{
     Code, Cx, DequeMap, Endpoint, InjectedBug, Mark, Peer, Refusal, RequestId, Role, Version,
 };
@@ -425,11 +425,7 @@ impl Proxy {
         if let Some(validity) = self.prepared.as_ref().and_then(|of| of.validity.clone()) {
             return validity.err();
         }
-        match form {
-            Form::Single | Form::Kafka(_) => validate(request, knobs).err(),
-            Form::Batch(indexes) => validate_batch(request, indexes, knobs).err(),
-            Form::Appends => validate_appends(request, knobs).err(),
-        }
+        form.validate(request, knobs).err()
     }
 
     pub(crate) fn recovering(&self) -> Refusal {

@@ -15,7 +15,11 @@ use common::catalog::Entry;
 use common::internal::Deletions;
 use common::message::{CommitOutcome, CommitRequest};
 use common::retention::Change;
-use common::{Cx, Endpoint, IdScope, Mark, Message, ShareMove, StreamId, Time, Version, WallTime};
+use common::transaction::{validate, validate_appends, validate_batch};
+use common::{
+    Cx, Endpoint, IdScope, Knobs, Mark, Message, Refusal, ShareMove, StreamId, Time, Version,
+    WallTime,
+};
 use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
@@ -92,12 +96,22 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    pub(crate) fn of(message: &Message) -> Self {
-        match message {
-            Message::AppendBatch(_) => Self::Appends,
-            Message::CommitBatch(batch) => Self::Batch(batch.indexes.clone()),
-            Message::KafkaCommit(commit) => Self::Kafka(commit.batches.clone()),
-            _ => Self::Single,
+    /// `None` unless the message has a request with its records.
+    pub(crate) fn split(message: Message) -> Option<(Box<CommitRequest>, Self)> {
+        Some(match message {
+            Message::CommitRequest(request) => (request, Self::Single),
+            Message::AppendBatch(batch) => (Box::new(batch.request), Self::Appends),
+            Message::CommitBatch(batch) => (Box::new(batch.request), Self::Batch(batch.indexes)),
+            Message::KafkaCommit(commit) => (Box::new(commit.request), Self::Kafka(commit.batches)),
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn validate(&self, request: &CommitRequest, knobs: &Knobs) -> Result<(), Refusal> {
+        match self {
+            Self::Single | Self::Kafka(_) => validate(request, knobs),
+            Self::Batch(indexes) => validate_batch(request, indexes, knobs),
+            Self::Appends => validate_appends(request, knobs),
         }
     }
 

@@ -31,8 +31,8 @@ use common::message::{CommitKind, PushBlock, SectionEntry};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
 use common::{Cx, Mark, Payload, StreamId};
 
-use self::compress::Codec;
 pub(crate) use self::compress::CompressedBlocks;
+use self::compress::{Body, Codec};
 use crate::batch::{Form, Transaction, with_indexes};
 
 /// The size of an id's record, for one section and without an owner.
@@ -135,14 +135,14 @@ fn lay_out(
         let body = match Codec::of(knobs, catalog, stream, block.bytes) {
             None => block.copy_to(&mut shared),
             Some(codec) => match compressed.take_or_compress(knobs, stream, (block, codec)) {
-                Some(body) => {
+                Body::Smaller(body) => {
                     if has_kafka_batches(&body) {
                         cx.mark(Mark::KafkaBatchesStored);
                     }
                     cx.mark(Mark::BlockPacked);
                     body
                 }
-                None => block.to_bytes(),
+                Body::Raw(body) => body,
             },
         };
         let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");

@@ -338,20 +338,14 @@ impl Proxy {
             return;
         }
         match message {
-            Message::CommitRequest(request) => self.handle_commit(cx, from, request, Form::Single),
-            Message::CommitBatch(batch) => {
-                self.handle_commit(cx, from, Box::new(batch.request), Form::Batch(batch.indexes))
-            }
-            Message::AppendBatch(batch) => {
-                self.handle_commit(cx, from, Box::new(batch.request), Form::Appends)
-            }
-            Message::KafkaCommit(commit) => {
-                self.handle_commit(cx, from, Box::new(commit.request), Form::Kafka(commit.batches))
-            }
             Message::ReadVersionRequest(request) => self.handle_read_version(cx, from, request),
             Message::RepeatCommit(repeat) => self.handle_repeat(cx, from, *repeat),
             Message::Reserve(reserve) => self.handle_reserve(cx, from, &reserve),
             Message::EndReservation(end) => self.handle_end_reservation(cx, end),
+            _ if message.commit_request().is_some() => {
+                let (request, form) = Form::split(message).expect("it is not a repeat");
+                self.handle_commit(cx, from, request, form);
+            }
             _ if is_client => {}
             Message::VersionReply(reply) => self.handle_version_reply(from, reply, None),
             Message::VersionReplyWithDeletions(full) => {

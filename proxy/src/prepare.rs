@@ -9,7 +9,6 @@ use common::catalog::{Catalog, Kind};
 use common::internal::is_large_upload;
 use common::message::{CommitKind, CommitRequest};
 use common::schema::Schema;
-use common::transaction::{validate, validate_appends, validate_batch};
 use common::{InjectedBug, Knobs, Message, Ranges, Refusal, StreamId};
 
 use crate::batch::Form;
@@ -46,15 +45,11 @@ pub fn request_to_prepare<'a>(knobs: &Knobs, message: &'a Message) -> Option<&'a
 /// Checks the request of a message. `None` if it has none, or lacks its records.
 #[must_use]
 pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Prepared> {
+    let (owned, form) = Form::split(message.clone())?;
     let request = message.commit_request()?;
-    let validity = match message {
-        Message::CommitRequest(_) | Message::KafkaCommit(_) => validate(request, knobs),
-        Message::AppendBatch(_) => validate_appends(request, knobs),
-        Message::CommitBatch(batch) => validate_batch(request, &batch.indexes, knobs),
-        _ => return None,
-    };
+    let validity = form.validate(request, knobs);
     let changes = validity.is_ok().then(|| what_it_changes(request).ok()).flatten();
-    let ranges = [request.reads.clone(), request.writes.clone()];
+    let ranges = [owned.reads, owned.writes];
     let mut prepared = Prepared { validity: Some(validity), ranges, ..Prepared::default() };
     let Some((definitions, _)) = changes else { return Some(prepared) };
     // Checking a row against an invalid schema can take any amount of memory.
@@ -73,7 +68,7 @@ pub fn prepare(knobs: &Knobs, catalog: &Catalog, message: &Message) -> Option<Pr
         prepared.table_writes = Some(tables::missing_writes(knobs, request, is_table));
     }
     if is_large_upload(request, knobs) {
-        prepared.blocks = CompressedBlocks::of(knobs, catalog, request, &Form::of(message));
+        prepared.blocks = CompressedBlocks::of(knobs, catalog, request, &form);
     }
     Some(prepared)
 }

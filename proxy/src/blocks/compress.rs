@@ -8,6 +8,7 @@ use common::catalog::Catalog;
 use common::internal::pack_kafka;
 use common::message::CommitRequest;
 use common::packed::{Compression, pack, pack_zstd};
+use common::record::SECTION_HEADER_BYTES;
 use common::{Knobs, StreamId};
 
 use super::{Block, add_sections};
@@ -23,8 +24,14 @@ pub(crate) struct CompressedBlocks(BTreeMap<StreamId, Compressed>);
 #[derive(Clone, Debug)]
 struct Compressed {
     codec: Codec,
-    /// `None` if it is not smaller.
-    body: Option<Bytes>,
+    body: Body,
+}
+
+/// What a codec has made of a block.
+#[derive(Clone, Debug)]
+pub(super) enum Body {
+    Smaller(Bytes),
+    Raw(Bytes),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +48,11 @@ impl CompressedBlocks {
         request: &CommitRequest,
         form: &Form,
     ) -> Self {
+        let bytes =
+            request.sections.iter().map(|of| SECTION_HEADER_BYTES + of.bytes as usize).sum();
+        if request.sections.iter().all(|of| Codec::of(knobs, catalog, of.stream, bytes).is_none()) {
+            return Self::default();
+        }
         let payload = request.payload.to_slice();
         let mut streams = BTreeMap::new();
         add_sections(&mut streams, 0, (&request.sections, &payload), form, |_, _| {});
@@ -57,16 +69,17 @@ impl CompressedBlocks {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.values().flat_map(|of| &of.body).map(|body| body.len() as u64).sum()
+        let bytes = |Compressed { body: Body::Smaller(body) | Body::Raw(body), .. }: &_| body.len();
+        self.0.values().map(bytes).sum::<usize>() as u64
     }
 
-    /// `None` if the block does not get smaller. The stream's codec may have changed meanwhile.
+    /// The stream's codec may have changed meanwhile.
     pub(super) fn take_or_compress(
         &mut self,
         knobs: &Knobs,
         stream: StreamId,
         (block, codec): (&Block<'_>, Codec),
-    ) -> Option<Bytes> {
+    ) -> Body {
         match self.0.remove(&stream) {
             Some(known) if known.codec == codec => known.body,
             _ => codec.compress(knobs, block),
@@ -90,14 +103,15 @@ impl Codec {
     }
 
     /// A large block of Kafka's batches keeps their compression instead.
-    fn compress(self, knobs: &Knobs, block: &Block<'_>) -> Option<Bytes> {
+    fn compress(self, knobs: &Knobs, block: &Block<'_>) -> Body {
         let raw = block.to_bytes();
         let keeps_batches = !block.kafka_batches.is_empty()
             && (1..=block.bytes as u64).contains(&knobs.kafka_block_bytes_min);
         let as_produced = keeps_batches.then(|| pack_kafka(&raw, &block.kafka_batches)).flatten();
-        as_produced.or_else(|| match self {
+        let smaller = as_produced.or_else(|| match self {
             Self::Lz4 => pack(&raw),
             Self::Zstd => pack_zstd(&raw),
-        })
+        });
+        smaller.map_or(Body::Raw(raw), Body::Smaller)
     }
 }
