@@ -8,7 +8,6 @@ import java.util.Optional;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 import org.apache.flink.api.dag.Transformation;
-import org.apache.flink.configuration.ReadableConfig;
 import org.apache.flink.streaming.api.transformations.OneInputTransformation;
 import org.apache.flink.streaming.api.transformations.PartitionTransformation;
 import org.apache.flink.streaming.api.transformations.UnionTransformation;
@@ -25,7 +24,7 @@ record ChainHead(PlanNode node, Transformation<?> step) {
     private static final Pattern DEFERS_ROWS = Pattern.compile("Async|Python");
 
     /** Empty unless the head has a key or can get one. */
-    static Optional<ChainHead> of(PlanNode node, ReadableConfig job) {
+    static Optional<ChainHead> of(PlanNode node) {
         Transformation<?> step = node.transformation();
         if (node.kind().equals("TableSourceScan")) {
             boolean isOwn = node.source() instanceof TypedSource || node.source() instanceof SqlSource;
@@ -42,10 +41,10 @@ record ChainHead(PlanNode node, Transformation<?> step) {
         if (!isKeyed && head.input() instanceof PartitionTransformation) {
             return head.exchangeKey().map(key -> head);
         }
-        if (isKeyed || head.input() instanceof UnionTransformation || !job.get(OPERATOR_CHAINING)) {
+        if (isKeyed || head.input() instanceof UnionTransformation || !node.job().get(OPERATOR_CHAINING)) {
             return Optional.of(head);
         }
-        return of(node.inputs().get(0), job).filter(first -> first.isChainedTo(step, job));
+        return of(node.inputs().get(0)).filter(first -> first.isChainedTo(step));
     }
 
     /** Partitions the head's input, so that a row and its retraction arrive under one key. */
@@ -70,10 +69,10 @@ record ChainHead(PlanNode node, Transformation<?> step) {
         return OperatorIds.hasPlannedKey(step) || MatchKey.isOf(step);
     }
 
-    private boolean isChainedTo(Transformation<?> later, ReadableConfig job) {
+    private boolean isChainedTo(Transformation<?> later) {
         return step.getParallelism() == later.getParallelism()
                 && (step.getMaxParallelism() == later.getMaxParallelism()
-                        || job.get(OPERATOR_CHAINING_CHAIN_OPERATORS_WITH_DIFFERENT_MAX_PARALLELISM));
+                        || node.job().get(OPERATOR_CHAINING_CHAIN_OPERATORS_WITH_DIFFERENT_MAX_PARALLELISM));
     }
 
     /** A lookup table may depend on any other kind of partitioning, so that must stay as it is. */

@@ -1,5 +1,7 @@
 package millrace.flink;
 
+import static org.apache.flink.table.api.config.ExecutionConfigOptions.IDLE_STATE_RETENTION;
+
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
@@ -8,6 +10,7 @@ import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.apache.flink.api.dag.Transformation;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.ReadableConfig;
 import org.apache.flink.table.catalog.ContextResolvedTable;
 import org.apache.flink.table.catalog.UniqueConstraint;
 import org.apache.flink.table.connector.ChangelogMode;
@@ -21,17 +24,20 @@ import org.apache.flink.types.RowKind;
  * A node of Flink's execution plan. Unlike an operator, it has changelog modes and keys. It is read by
  * reflection, because the planner has its own class loader.
  */
-record PlanNode(Object node) {
+record PlanNode(Object node, ReadableConfig job) {
     // Matches string literals too, to skip them.
     private static final Pattern COLUMN = Pattern.compile("'[^']*'|\\$(\\d+)");
     // These emit the columns of their first input, and may append others.
     private static final Pattern EXTENDS_ROWS =
             Pattern.compile("DropUpdateBefore|\\w*Correlate|LookupJoin|TemporalJoin|WindowTableFunction");
+    // The plan does not state their TTL.
+    private static final Pattern WITH_JOB_TTL =
+            Pattern.compile("OverAggregate|GroupTableAggregate|PythonGroup(Table)?Aggregate");
     private static final String LOOKED_UP = "temporalTableSourceSpec";
 
     /** The context is a lambda that has captured the sink's node. */
-    static PlanNode ofSink(ProviderContext context) {
-        return new PlanNode(Fields.read(context, "arg$1"));
+    static PlanNode ofSink(ProviderContext context, ReadableConfig job) {
+        return new PlanNode(Fields.read(context, "arg$1"), job);
     }
 
     String kind() {
@@ -60,7 +66,8 @@ record PlanNode(Object node) {
     }
 
     List<PlanNode> inputs() {
-        return list("inputEdges").stream().map(edge -> new PlanNode(Fields.read(edge, "source"))).toList();
+        return list("inputEdges").stream().map(edge -> new PlanNode(Fields.read(edge, "source"), job))
+                .toList();
     }
 
     RowType type() {
@@ -129,8 +136,15 @@ record PlanNode(Object node) {
         return passesRows() ? inputs() : inputs().subList(0, count);
     }
 
-    /** The TTL that the plan gives its stored rows of that input. Zero is none. */
+    long jobTtlMs() {
+        return job.get(IDLE_STATE_RETENTION).toMillis();
+    }
+
+    /** The TTL that Flink gives its stored rows of that input. Zero is none. */
     long ttlMs(int input) {
+        if (WITH_JOB_TTL.matcher(kind()).matches()) {
+            return jobTtlMs();
+        }
         var states = has("stateMetadataList") ? list("stateMetadataList") : null;
         return Stream.ofNullable(states).flatMap(List::stream)
                 .filter(state -> Fields.read(state, "stateIndex").equals(input))

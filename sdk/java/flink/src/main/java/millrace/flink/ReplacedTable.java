@@ -34,7 +34,7 @@ record ReplacedTable(long id) {
         checkKey(sink.schema());
         var sources = Stream.concat(
                 Scan.before(rows.getTransformation()).stream().map(Scan::options),
-                PlanNode.ofSink(context).lookups());
+                PlanNode.ofSink(context, job).lookups());
         try (var client = MillraceOptions.connect(sink.options())) {
             checkArgument(sources.noneMatch(source -> selects(source, name) && isSameCluster(client, source)),
                     "the query reads %s, so replacing it would lose its rows: write another table", name);

@@ -35,7 +35,7 @@ final class RowLifetime {
             // That function renews the TTL of a key's row even if it ignores the new ones as late.
             case "Deduplicate" -> node.functionName().equals("RowTimeMiniBatchDeduplicateFunction")
                     ? UNLIMITED_MS : storedMs(node, 0);
-            case "Join" -> ofJoin(node);
+            case "Join" -> node.joinType().equals("INNER") ? shortestMs(node) : ofOtherJoin(node);
             case "MultiJoin" -> node.isInnerMultiJoin() ? shortestMs(node) : UNLIMITED_MS;
             case "Calc", "AsyncCalc", "PythonCalc", "Expand", "LocalGroupAggregate",
                     "IncrementalGroupAggregate" ->
@@ -45,12 +45,11 @@ final class RowLifetime {
         };
     }
 
-    private static long ofJoin(PlanNode join) {
+    private static long ofOtherJoin(PlanNode join) {
         long left = storedMs(join, 0);
         long right = storedMs(join, 1);
         // Each new match renews the TTL of an outer row, although the join does not emit its other results.
         return switch (join.joinType()) {
-            case "INNER" -> shortestMs(join);
             case "LEFT" -> hasOneMatch(join, "right") ? left : Math.max(left, right);
             case "RIGHT" -> hasOneMatch(join, "left") ? right : Math.max(left, right);
             case "ANTI" -> left;

@@ -2,7 +2,6 @@ package millrace.flink;
 
 import static millrace.flink.RowIdentity.repeatedColumns;
 import static org.apache.flink.configuration.StateRecoveryOptions.SAVEPOINT_PATH;
-import static org.apache.flink.table.api.config.ExecutionConfigOptions.IDLE_STATE_RETENTION;
 import static org.apache.flink.util.Preconditions.checkArgument;
 
 import java.util.HashSet;
@@ -12,7 +11,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Supplier;
-import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
@@ -35,12 +33,8 @@ final class StaleRows {
     private static final Logger LOG = LoggerFactory.getLogger(StaleRows.class);
     // Among the needed columns, it means that a join counts the rows, so each update needs a retraction.
     private static final int ROW_COUNT = -1;
-    // The plan does not state their TTL.
-    private static final Pattern WITH_JOB_TTL =
-            Pattern.compile("OverAggregate|GroupTableAggregate|PythonGroup(Table)?Aggregate");
 
     private final ReadableConfig job;
-    private final long jobTtlMs;
     private final Policy policy;
     private final Set<String> problems = new LinkedHashSet<>();
     // The operators whose state can grow with the number of events.
@@ -53,7 +47,6 @@ final class StaleRows {
 
     private StaleRows(ReadableConfig job, Policy policy) {
         this.job = job;
-        jobTtlMs = job.get(IDLE_STATE_RETENTION).toMillis();
         this.policy = policy;
     }
 
@@ -63,7 +56,7 @@ final class StaleRows {
         var policy = Policy.of(options);
         var query = new StaleRows(rows.getExecutionEnvironment().getConfiguration(), policy);
         try {
-            query.visitSink(PlanNode.ofSink(context), rows.getTransformation(), target.key());
+            query.visitSink(PlanNode.ofSink(context, query.job), rows.getTransformation(), target.key());
             query.storeMatches(target.stream());
         } catch (RuntimeException error) {
             query.problems.add("Its plan could not be checked: " + error);
@@ -98,10 +91,11 @@ final class StaleRows {
             if (scansWithoutOldRows.stream().anyMatch(join.inputs().get(0)::reads)) {
                 return;
             }
-            var matches = StoredMatches.of(join, job);
+            var matches = StoredMatches.of(join);
             boolean feedsJoin = joins.keySet().stream().anyMatch(later -> later.inputs().get(0).reads(join));
             matches.addSink(target, needed, feedsJoin, policy);
-            if (jobTtlMs > 0 && policy != Policy.WARN && RowLifetime.growsWithEvents(join.inputs().get(0))) {
+            if (join.jobTtlMs() > 0 && policy != Policy.WARN
+                    && RowLifetime.growsWithEvents(join.inputs().get(0))) {
                 growing.add("Flink's " + join.kind());
             }
             if (matches.isKeyless()) {
@@ -151,12 +145,11 @@ final class StaleRows {
         String name = "Flink's " + (node.kind().equals("Sink") ? "upsert materializer" : node.kind());
         for (int index = 0; index < node.inputs().size(); index++) {
             var input = node.inputs().get(index);
-            long ttlMs = WITH_JOB_TTL.matcher(node.kind()).matches() ? jobTtlMs : node.ttlMs(index);
+            long ttlMs = node.ttlMs(index);
             if (ttlMs == 0 || input.isInsertOnly()) {
                 continue;
             }
-            if (policy == Policy.WARN || node.kind().startsWith("Python")
-                    || !StateTtl.set(step.get(), index, RowLifetime.extend(ttlMs, input))) {
+            if (policy == Policy.WARN || !StateTtl.set(step.get(), index, RowLifetime.extend(ttlMs, input))) {
                 problems.add(name + " stores rows that can change, and forgets them after its state's TTL. "
                         + "Unset that TTL" + (policy == Policy.WARN ? " or sink.refuse-stale-rows." : "."));
             } else if (RowLifetime.growsWithEvents(input)) {

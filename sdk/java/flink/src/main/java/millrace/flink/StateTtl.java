@@ -43,6 +43,9 @@ final class StateTtl {
             } else if (name.matches("ttlConfig|(state|min)RetentionTime") || name.equals(side)) {
                 Fields.write(owner, name, replaced(Fields.read(owner, name), input, ttlMs));
                 isFound = true;
+            } else if (name.equals("maxRetentionTime")) {
+                // Timers remove such a state. Flink sets them later, so that few rows need a new one.
+                Fields.write(owner, name, ttlMs + ttlMs / 2);
             }
         }
         return isFound;

@@ -1,6 +1,5 @@
 package millrace.flink;
 
-import static org.apache.flink.table.api.config.ExecutionConfigOptions.IDLE_STATE_RETENTION;
 import static org.apache.flink.util.Preconditions.checkState;
 
 import java.io.Serializable;
@@ -12,7 +11,6 @@ import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import millrace.flink.MissingMatches.Policy;
 import org.apache.flink.api.dag.Transformation;
-import org.apache.flink.configuration.ReadableConfig;
 import org.apache.flink.streaming.api.graph.StreamConfig;
 import org.apache.flink.streaming.api.operators.AbstractStreamOperator;
 import org.apache.flink.streaming.api.operators.StreamFlatMap;
@@ -49,10 +47,10 @@ final class StoredMatches implements Serializable {
     private transient EmittedRows emitted;
     private transient MissingMatches missing;
 
-    private StoredMatches(PlanNode join, long ttlMs, Optional<ChainHead> head) {
+    private StoredMatches(PlanNode join, Optional<ChainHead> head) {
         var left = join.inputs().get(0);
-        jobTtlMs = ttlMs;
-        extendedTtlMs = RowLifetime.extend(ttlMs, left);
+        jobTtlMs = join.jobTtlMs();
+        extendedTtlMs = RowLifetime.extend(jobTtlMs, left);
         stateOwner = head.isPresent() ? head.get().step() : join.transformation();
         isKeyless = head.isEmpty() && !OperatorIds.hasPlannedKey(stateOwner);
         type = join.type();
@@ -64,15 +62,15 @@ final class StoredMatches implements Serializable {
     }
 
     /** Makes the join store its matches, unless it already does for another sink. */
-    static StoredMatches of(PlanNode join, ReadableConfig job) {
+    static StoredMatches of(PlanNode join) {
         var step = join.transformation();
         if (OutputFactory.of(step).matches != null) {
             return OutputFactory.of(step).matches;
         }
-        var head = ChainHead.of(join, job);
+        var head = ChainHead.of(join);
         head.ifPresentOrElse(ChainHead::addKeyIfAbsent, () -> SubtaskState.reserveMemory(step));
         var factory = OutputFactory.of(step);
-        factory.matches = new StoredMatches(join, job.get(IDLE_STATE_RETENTION).toMillis(), head);
+        factory.matches = new StoredMatches(join, head);
         factory.matches.emitForEachLeftRow(factory);
         factory.install(step);
         return factory.matches;
