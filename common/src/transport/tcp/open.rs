@@ -120,8 +120,8 @@ impl Unstarted {
     pub(in crate::transport) fn start(self) {
         let Opened { stream, tls, idle, .. } = self.opened;
         let placement = self.registration.context.tcp.placement();
-        let (runtime, local_slot) = placement.first();
-        Task::new(self.registration, local_slot, idle).spawn(runtime, Ok(stream), tls);
+        let (thread, local_slot) = placement.first();
+        Task::new(self.registration, local_slot, idle).spawn(thread, Ok(stream), tls);
     }
 }
 

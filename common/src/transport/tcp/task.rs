@@ -11,7 +11,7 @@
 use core::future::poll_fn;
 use core::pin::{Pin, pin};
 use core::sync::atomic::Ordering;
-use core::task::{Context as Cx, Poll};
+use core::task::{Context as Cx, Poll, Waker};
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -21,7 +21,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
@@ -32,7 +31,9 @@ use super::super::{CloseCode, CloseReason, Drained, LANES, Lane};
 use super::chunk::{self, Control, Decoder, Stop};
 use super::link::{Ending, Link, Queued};
 use super::queue::State;
+use super::relay::{self, Relay};
 use super::socket::TlsSocket;
+use super::threads::Thread;
 use crate::transport::event::Event;
 
 /// Bytes read before other tasks get their turn.
@@ -90,13 +91,14 @@ impl Task {
 
     pub(super) fn spawn(
         self,
-        runtime: &Handle,
+        thread: &Thread,
         stream: io::Result<std::net::TcpStream>,
         tls: rustls::Connection,
     ) {
-        runtime.spawn(async move {
+        let relay = thread.relay.clone();
+        thread.runtime.spawn(async move {
             match stream.and_then(TcpStream::from_std) {
-                Ok(stream) => self.run(TlsSocket { stream, tls }).await,
+                Ok(stream) => self.run(TlsSocket { stream, tls }, relay).await,
                 Err(error) => {
                     let reason = CloseReason::Internal(format!("cannot poll the socket: {error}"));
                     self.finish(None, Ending::silent(reason), Drained::Cut).await;
@@ -105,18 +107,19 @@ impl Task {
         });
     }
 
-    async fn run(mut self, mut socket: TlsSocket) {
+    async fn run(mut self, mut socket: TlsSocket, relay: Option<Relay>) {
         let mut timer = pin!(sleep(self.idle / KEEP_ALIVES_PER_IDLE));
         // The handshake may have read more than its own chunk.
         if let Err(stop) = socket.decrypt(&mut self.decoder) {
             let ending = self.ending_of(stop);
             return self.finish(Some(socket), ending, Drained::Cut).await;
         }
+        let on_push = relay::waker(relay).await;
         let (ending, drained) = loop {
-            match poll_fn(|cx| self.poll_turn(cx, &mut socket, timer.as_mut())).await {
+            match poll_fn(|cx| self.poll_turn(cx, &on_push, &mut socket, timer.as_mut())).await {
                 Turn::Bulk if self.local_slot.take().is_some() => {
-                    let runtime = self.registration.context.tcp.placement().busy().clone();
-                    return self.spawn(&runtime, socket.stream.into_std(), socket.tls);
+                    let thread = self.registration.context.tcp.placement().busy().clone();
+                    return self.spawn(&thread, socket.stream.into_std(), socket.tls);
                 }
                 Turn::Bulk => yield_now().await,
                 Turn::Drained(ending) => break (ending, Drained::Whole),
@@ -129,10 +132,11 @@ impl Task {
     fn poll_turn(
         &mut self,
         cx: &mut Cx<'_>,
+        on_push: &Waker,
         socket: &mut TlsSocket,
         timer: Pin<&mut Sleep>,
     ) -> Poll<Turn> {
-        let rest = self.registration.link.queue.take(&mut self.frames, cx.waker());
+        let rest = self.registration.link.queue.take(&mut self.frames, on_push);
         if let State::Closed(ending) = rest.state {
             return Poll::Ready(Turn::Ended(ending));
         }
@@ -354,7 +358,7 @@ impl Drop for Registration {
         if std::thread::panicking() {
             let (events, connection) = (self.context.events.clone(), self.link.id);
             let report = async move { events.send(Event::Closed { connection, reason }).await };
-            self.context.tcp.placement().busy().spawn(report);
+            self.context.tcp.placement().busy().runtime.spawn(report);
         }
     }
 }

@@ -11,6 +11,8 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::relay::Relay;
+
 /// Connections that stay on the endpoint's thread although there are network threads.
 pub(super) const LOCAL_CONNECTIONS_MAX: usize = 16;
 
@@ -64,25 +66,36 @@ impl Drop for NetworkThreads {
 /// Chooses the thread of each connection.
 #[derive(Debug)]
 pub(super) struct Placement {
-    own: Handle,
-    network: Vec<Handle>,
+    own: Thread,
+    network: Vec<Thread>,
     next: AtomicUsize,
     local_slots: Arc<Semaphore>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Thread {
+    pub(super) runtime: Handle,
+    /// `None` for the endpoint's own.
+    pub(super) relay: Option<Relay>,
 }
 
 impl Placement {
     /// To be called on the endpoint's runtime.
     pub(super) fn new(threads: &NetworkThreads) -> Self {
+        let network = threads.threads.iter().map(|(runtime, ..)| Thread {
+            runtime: runtime.clone(),
+            relay: Some(Relay::start(runtime)),
+        });
         Self {
-            own: Handle::current(),
-            network: threads.threads.iter().map(|(handle, ..)| handle.clone()).collect(),
+            own: Thread { runtime: Handle::current(), relay: None },
+            network: network.collect(),
             next: AtomicUsize::new(0),
             local_slots: Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX)),
         }
     }
 
     /// Where a new connection runs. One with a slot moves to [`Placement::busy`] when it carries bulk data.
-    pub(super) fn first(&self) -> (&Handle, Option<OwnedSemaphorePermit>) {
+    pub(super) fn first(&self) -> (&Thread, Option<OwnedSemaphorePermit>) {
         match Arc::clone(&self.local_slots).try_acquire_owned() {
             Ok(slot) if !self.network.is_empty() => (&self.own, Some(slot)),
             _ => (self.busy(), None),
@@ -90,13 +103,16 @@ impl Placement {
     }
 
     /// The next network thread, or the endpoint's own if there is none.
-    pub(super) fn busy(&self) -> &Handle {
+    pub(super) fn busy(&self) -> &Thread {
         let index = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(self.network.len());
         index.map_or(&self.own, |index| &self.network[index])
     }
 
     /// Where handshakes run. It does not take part in the rotation, which would then skip threads.
     pub(super) fn handshake(&self, number: usize) -> &Handle {
-        number.checked_rem(self.network.len()).map_or(&self.own, |index| &self.network[index])
+        &number
+            .checked_rem(self.network.len())
+            .map_or(&self.own, |index| &self.network[index])
+            .runtime
     }
 }
