@@ -3,7 +3,7 @@
 use super::{Message, Pulled};
 use crate::Payload;
 use crate::packed::kafka::has_kafka_batches;
-use crate::packed::{is_zstd, pack, unpack};
+use crate::packed::{is_zstd, pack, unpack, unpacked_bytes};
 use crate::wire::{KAFKA_BATCH_PROTOCOL, ZSTD_PROTOCOL};
 
 impl Message {
@@ -43,17 +43,13 @@ impl Pulled {
     #[doc(hidden)]
     #[must_use]
     pub fn for_protocol(&self, protocol: u16) -> Option<Self> {
-        let is_too_new = |body: &[u8]| {
-            (protocol < ZSTD_PROTOCOL && is_zstd(body))
-                || (protocol < KAFKA_BATCH_PROTOCOL && has_kafka_batches(body))
-        };
         // A log server starts a piece with each block.
-        self.payload.pieces().iter().find(|piece| is_too_new(piece))?;
+        self.payload.pieces().iter().find(|piece| is_too_new(piece, protocol))?;
         let (mut rest, mut payload) = (self.payload.contiguous(), Payload::new());
         let mut blocks = self.blocks.clone();
         for block in &mut blocks {
             let mut body = rest.split_to(rest.len().min(block.bytes as usize));
-            if is_too_new(&body)
+            if is_too_new(&body, protocol)
                 && crc32c::crc32c(&body) == block.checksum
                 && let Ok(raw) = unpack(&body)
             {
@@ -64,6 +60,19 @@ impl Pulled {
         }
         Some(Self { blocks, payload, versions: self.versions.clone(), ..*self })
     }
+
+    /// The size of the records that [`Pulled::for_protocol`] compresses again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_to_downgrade(&self, protocol: u16) -> u64 {
+        let pieces = self.payload.pieces().iter().filter(|piece| is_too_new(piece, protocol));
+        pieces.map(|piece| unpacked_bytes(piece)).sum()
+    }
+}
+
+fn is_too_new(body: &[u8], protocol: u16) -> bool {
+    (protocol < ZSTD_PROTOCOL && is_zstd(body))
+        || (protocol < KAFKA_BATCH_PROTOCOL && has_kafka_batches(body))
 }
 
 #[cfg(test)]

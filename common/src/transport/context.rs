@@ -29,7 +29,7 @@ pub(super) struct Context {
     next_id: AtomicU64,
 }
 
-pub(super) type Inspect = Box<dyn Fn(&[Bytes]) -> Inspected + Send + Sync>;
+pub(super) type Inspect = Box<dyn Fn(ConnectionId, &[Bytes]) -> Inspected + Send + Sync>;
 
 impl Context {
     pub(super) fn new(options: Options, events: mpsc::Sender<Event>) -> Self {
@@ -91,7 +91,7 @@ impl Context {
         budget: OwnedSemaphorePermit,
     ) -> Event {
         let inspect = self.inspect.get().filter(|(_, own)| *own != Handle::current().id());
-        let inspected = AssertUnwindSafe(inspect.map(|(inspect, _)| inspect(&frames)));
+        let inspected = AssertUnwindSafe(inspect.map(|(inspect, _)| inspect(connection, &frames)));
         Event::Frames(Inbound { connection, lane, frames, budget: Some(budget), inspected })
     }
 

@@ -137,9 +137,10 @@ impl QuicEndpoint {
     #[doc(hidden)]
     pub fn inspect_on_threads<T: core::any::Any + Send + Sync>(
         &self,
-        inspect: impl Fn(&[bytes::Bytes]) -> T + Send + Sync + 'static,
+        inspect: impl Fn(super::ConnectionId, &[bytes::Bytes]) -> T + Send + Sync + 'static,
     ) {
-        let inspect: super::context::Inspect = Box::new(move |frames| Box::new(inspect(frames)));
+        let inspect: super::context::Inspect =
+            Box::new(move |id, frames| Box::new(inspect(id, frames)));
         let _is_set = self.context.inspect.set((inspect, tokio::runtime::Handle::current().id()));
     }
 

@@ -4,6 +4,7 @@ mod append_batches;
 mod bad_input;
 mod commit_batches;
 mod corrupt;
+mod earlier_clients;
 mod filter;
 mod given_up;
 mod http;

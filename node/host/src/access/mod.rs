@@ -9,6 +9,7 @@
 //! connections.
 
 mod api;
+mod checker;
 mod denials;
 mod http;
 mod identity;
@@ -37,6 +38,7 @@ use kafka_listener::Users;
 use rustls::pki_types::CertificateDer;
 
 pub(crate) use self::api::ApiAuthenticator;
+pub(crate) use self::checker::{Checker, Permission};
 use self::denials::Denials;
 pub(crate) use self::denials::Denied;
 pub(crate) use self::http::Peer;
@@ -44,7 +46,7 @@ use self::identity::Trust;
 pub(crate) use self::identity::{Caller, Principal, Protocol};
 pub(crate) use self::kafka::KafkaAdmission;
 pub(crate) use self::names::{Lookups, Names};
-pub(crate) use self::native::{Verdict, begun_cursors, check_message, check_pulled};
+pub(crate) use self::native::Verdict;
 pub(crate) use self::policy::Grants;
 use self::policy::Policy;
 pub(crate) use self::revocation::{Revocation, Verifier};
@@ -61,7 +63,7 @@ struct Shared {
     loaded: RwLock<Loaded>,
     denials: Mutex<Denials>,
     accounts: Accounts,
-    cursor_shares: Mutex<shares::CursorShares>,
+    cursor_shares: Mutex<Arc<shares::CursorShares>>,
 }
 
 struct Loaded {

@@ -17,12 +17,15 @@ use tokio::sync::mpsc;
 use crate::own_client::OwnClient;
 use crate::worker::Worker;
 
+/// Persistent, so that other threads get a copy in constant time.
+type Map = immutable_chunkmap::map::Map<StreamId, (String, Kind), 32>;
+
 /// What is known of the catalog.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
-    streams: BTreeMap<StreamId, (String, Kind)>,
+    streams: Map,
     /// Those from before the last eviction. A pull that is in flight still needs its names.
-    older: BTreeMap<StreamId, (String, Kind)>,
+    older: Map,
     /// At most the catalog's next id.
     pub(super) next_id: StreamId,
 }
@@ -46,7 +49,8 @@ pub(crate) struct Lookups {
 
 impl Names {
     pub(crate) fn merge(&mut self, newer: Self) {
-        self.streams.extend(newer.streams);
+        let added = newer.streams.into_iter().map(|(id, name)| (*id, name.clone()));
+        self.streams = self.streams.insert_many(added);
         self.next_id = self.next_id.max(newer.next_id);
     }
 
@@ -75,7 +79,7 @@ impl Names {
         let mut streams = BTreeMap::new();
         while let Some(stream) = wanted.pop_first() {
             let name = catalog.name(stream).or_else(|| catalog.deleted_name(stream));
-            let Some(name) = name else { continue };
+            let Some(name) = name.filter(|name| !name.is_empty()) else { continue };
             streams.insert(stream, (name.to_owned(), catalog.kind(stream).unwrap_or_default()));
             if let Some(
                 Companion::Snapshot(owner)
@@ -89,7 +93,11 @@ impl Names {
                 wanted.insert(owner);
             }
         }
-        Self { streams, older: BTreeMap::new(), next_id: catalog.next_id() }
+        Self {
+            streams: streams.into_iter().collect(),
+            older: Map::new(),
+            next_id: catalog.next_id(),
+        }
     }
 }
 
@@ -149,7 +157,6 @@ async fn read(session: &SessionHandle, wanted: BTreeSet<StreamId>) -> Result<Nam
         if some.iter().any(|id| catalog.deleted_name(*id) == Some("")) {
             found = Names::read(&session.catalog(Catalog::clone).await?, wanted.collect());
         }
-        found.streams.retain(|_, (name, _)| !name.is_empty());
         names.merge(found);
     }
     Ok(names)

@@ -3,7 +3,7 @@
 //! Its owner is the principal whose grant names it most exactly, so nothing has to be stored with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use common::retention::CURSORS_MAX;
 use common::{Code, Refusal};
@@ -30,7 +30,7 @@ impl Access {
             *shares.by_owner.entry(self.owner(Named::Cursor, &name)).or_default() += count;
             shares.free_count = shares.free_count.saturating_sub(count);
         }
-        *self.0.cursor_shares.lock().unwrap_or_else(PoisonError::into_inner) = shares;
+        *self.0.cursor_shares.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(shares);
     }
 
     /// An owner may hold as many cursors as remain free.
@@ -38,7 +38,8 @@ impl Access {
         &self,
         names: impl FnOnce() -> BTreeSet<String>,
     ) -> Result<(), Refusal> {
-        let shares = self.0.cursor_shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let shares =
+            Arc::clone(&self.0.cursor_shares.lock().unwrap_or_else(PoisonError::into_inner));
         if shares.by_owner.is_empty() {
             return Ok(());
         }

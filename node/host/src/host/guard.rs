@@ -14,15 +14,17 @@ use common::internal::MemoryBudget;
 use common::message::Pulled;
 use common::transaction::{self, request_bytes};
 use common::transport::{CloseCode, Connection, ConnectionId};
-use common::wire::Envelope;
 use common::{Code, Message, Refusal, StreamId};
 
+use super::decoder::{Request, is_large};
 use super::machine::Machine;
 use super::mesh::Mesh;
 use super::peers::Peers;
 use super::service::{Service, ServiceEvent, receive};
 use super::throttle::Inbound;
-use crate::access::{self, Access, Caller, Denied, Lookups, Names, Principal, Protocol, Verdict};
+use crate::access::{
+    Access, Caller, Checker, Denied, Lookups, Names, Principal, Protocol, Verdict,
+};
 
 /// Once this many bytes are held, further messages are refused as `overloaded`.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -39,10 +41,9 @@ const RETRY_AFTER_MS: u32 = 100;
 pub(super) type Lookup = Result<(), String>;
 
 pub(super) struct Guard {
-    access: Access,
-    names: Names,
+    checker: Checker,
     /// In the order of arrival.
-    held: Vec<(ConnectionId, Envelope)>,
+    held: Vec<Request>,
     held_bytes: usize,
     held_bytes_max: usize,
     held_bytes_by_connection: BTreeMap<ConnectionId, usize>,
@@ -52,11 +53,20 @@ pub(super) struct Guard {
     covered_count: Option<usize>,
 }
 
+/// What remains to be done with a message.
+#[must_use]
+pub(super) enum Judged {
+    Dispatch(Request),
+    /// A worker must check it. It then comes again, with that lookup.
+    Large(Request, Option<Lookup>, (Checker, Principal)),
+    /// It is held, ignored or answered.
+    Done,
+}
+
 impl Guard {
     pub(super) fn new(access: &Access, memory: MemoryBudget) -> Self {
         Self {
-            access: access.clone(),
-            names: Names::default(),
+            checker: Checker::new(access.clone()),
             held: Vec::new(),
             held_bytes: 0,
             held_bytes_max: memory.share(HELD_BYTES_MAX),
@@ -66,10 +76,14 @@ impl Guard {
         }
     }
 
+    pub(super) const fn checker(&self) -> &Checker {
+        &self.checker
+    }
+
     pub(super) fn check_pulled(&self, caller: &Caller, pulled: &Pulled) -> Result<(), Refusal> {
-        match access::check_pulled(&self.access.grants(&caller.principal), &self.names, pulled) {
+        match self.checker.check_pulled(&caller.principal, pulled) {
             Verdict::Allowed => Ok(()),
-            Verdict::Denied(denied) => Err(self.access.deny(caller, &denied)),
+            Verdict::Denied(denied) => Err(self.checker.access.deny(caller, &denied)),
             // The names were evicted, or a former cluster admin needed none. The next pull is judged in full.
             Verdict::Invalid(_) | Verdict::NeedsNames(_) => {
                 Err(Refusal::new(Code::Overloaded, "the pull must be checked again"))
@@ -80,8 +94,8 @@ impl Guard {
     /// Call it before a message is judged that no lookup has covered. A held message relies on the names that
     /// were known when it came.
     fn evict_names(&mut self) {
-        if self.names.len() > NAMES_MAX && self.held.is_empty() {
-            self.names.evict();
+        if self.checker.names().len() > NAMES_MAX && self.held.is_empty() {
+            self.checker.evict_names();
         }
     }
 
@@ -106,15 +120,15 @@ impl Guard {
     pub(super) fn finish_lookup(
         &mut self,
         found: Result<Names, String>,
-    ) -> Vec<(ConnectionId, Envelope, Option<Lookup>)> {
-        let lookup = found.map(|names| self.names.merge(names));
+    ) -> Vec<(Request, Option<Lookup>)> {
+        let lookup = found.map(|names| self.checker.add_names(names));
         let covered_count = self.covered_count.take().expect("a lookup was running");
         self.held_bytes = 0;
         self.held_bytes_by_connection.clear();
         self.wanted.clear();
         let result = |index| (index < covered_count).then(|| lookup.clone());
         let held = std::mem::take(&mut self.held).into_iter().enumerate();
-        held.map(|(index, (id, envelope))| (id, envelope, result(index))).collect()
+        held.map(|(index, request)| (request, result(index))).collect()
     }
 
     /// One lookup runs at a time.
@@ -134,7 +148,7 @@ impl Service for Lookups {
 
 impl Peers {
     pub(super) fn access(&self) -> Option<&Access> {
-        self.guard.as_ref().map(|guard| &guard.access)
+        self.guard.as_ref().map(|guard| &guard.checker.access)
     }
 
     /// `None` if the connection is exempt: there is no policy, or its certificate is a node's.
@@ -168,34 +182,42 @@ impl Peers {
         connection.close(CloseCode::refusal(Code::NotVouched), &refusal.detail);
     }
 
-    /// Checks a message of a connection that has a [`Caller`], and returns what to dispatch, if anything.
+    /// Checks a message of a connection that has a [`Caller`].
     pub(super) fn judge(
         &mut self,
-        id: ConnectionId,
-        mut envelope: Envelope,
-        lookup: Option<Lookup>,
+        mut request: Request,
+        mut lookup: Option<Lookup>,
         machine: &Machine,
-    ) -> Option<Envelope> {
+    ) -> Judged {
         if let (Some(guard), None) = (&mut self.guard, &lookup) {
             guard.evict_names();
         }
+        let id = request.connection;
         // The connection may have closed while the message was held.
-        let caller = self.get(id)?.caller.as_ref()?;
-        let guard = self.guard.as_ref().expect("only a policy makes callers");
-        let grants = guard.access.grants(&caller.principal);
-        let mut verdict = access::check_message(&grants, &guard.names, &envelope.message);
-        if verdict == Verdict::Allowed
-            && let Err(refusal) =
-                guard.access.admit_cursors(|| access::begun_cursors(&envelope.message))
-        {
-            verdict = Verdict::Invalid(refusal);
+        let Some(caller) = self.get(id).and_then(|known| known.caller.as_ref()) else {
+            return Judged::Done;
+        };
+        let checker = &self.guard.as_ref().expect("only a policy makes callers").checker;
+        let earlier = request.checks.permission.take();
+        let earlier = earlier.map(|permission| checker.accept(&caller.principal, permission));
+        // The names of its lookup may be evicted.
+        if matches!(earlier, Some(None)) {
+            lookup = None;
         }
+        let verdict = match earlier.flatten() {
+            Some(verdict) => verdict,
+            None if is_large(machine.knobs(), &request.envelope.message) => {
+                return Judged::Large(request, lookup, (checker.clone(), caller.principal.clone()));
+            }
+            None => checker.check(&caller.principal, &request.envelope.message).into_verdict(),
+        };
+        let envelope = &mut request.envelope;
         let refusal = match (verdict, lookup) {
             (Verdict::Allowed, _) => {
                 let throttle = self.throttle(id).expect("each caller has one");
-                match throttle.handle_request(&mut envelope, machine.knobs()) {
-                    Inbound::Dispatch => return Some(envelope),
-                    Inbound::Ignore => return None,
+                match throttle.handle_request(envelope, machine.knobs()) {
+                    Inbound::Dispatch => return Judged::Dispatch(request),
+                    Inbound::Ignore => return Judged::Done,
                     Inbound::Refuse(refusal) => refusal,
                 }
             }
@@ -205,7 +227,7 @@ impl Peers {
                 let detail = "this node may not know all members yet";
                 Refusal::later(Code::Recovering, detail, RETRY_AFTER_MS)
             }
-            (Verdict::Denied(denied), _) => guard.access.deny(caller, &denied),
+            (Verdict::Denied(denied), _) => checker.access.deny(caller, &denied),
             (Verdict::Invalid(refusal), _) => refusal,
             (Verdict::NeedsNames(streams), Some(Ok(()))) => {
                 let stream = streams.first().expect("at least one is missing");
@@ -220,22 +242,22 @@ impl Peers {
                 match guard.reserve(id, held_bytes(&envelope.message, streams.len())) {
                     Ok(()) => {
                         guard.wanted.extend(streams);
-                        guard.held.push((id, envelope));
-                        return None;
+                        guard.held.push(request);
+                        return Judged::Done;
                     }
                     Err(refusal) => refusal,
                 }
             }
         };
         match (&envelope.message, envelope.message.commit_request()) {
-            (_, Some(request)) => {
-                let message = transaction::refused(request, &refusal).into();
-                return Some(Envelope { message, ..envelope });
+            (_, Some(commit)) => {
+                envelope.message = transaction::refused(commit, &refusal).into();
+                return Judged::Dispatch(Request::unchecked(id, request.envelope));
             }
             (Message::Refused(_), _) => {}
             (other, _) => self.refuse(envelope.from, node::request_of(other), refusal),
         }
-        None
+        Judged::Done
     }
 }
 
@@ -260,22 +282,27 @@ fn too_many_names_are_evicted_once_no_message_relies_on_them() {
         &Access::open(Some(file.path()), None).unwrap().unwrap(),
         MemoryBudget::UNLIMITED,
     );
-    guard.names = Names::sample(NAMES_MAX);
+    guard.checker.add_names(Names::sample(NAMES_MAX));
     guard.evict_names();
-    assert_eq!(guard.names.len(), NAMES_MAX);
+    assert_eq!(guard.checker.names().len(), NAMES_MAX);
 
     let describe = common::message::Describe { request: common::RequestId(1), streams: Vec::new() };
     let (node, incarnation) = Default::default();
     let from = common::Endpoint { node, incarnation, role: common::Role::Client };
-    let envelope = Envelope { from, to: from, epoch: common::Epoch(1), message: describe.into() };
-    guard.held.push((ConnectionId(1), envelope));
-    guard.names = Names::sample(NAMES_MAX + 1);
+    let envelope = common::wire::Envelope {
+        from,
+        to: from,
+        epoch: common::Epoch(1),
+        message: describe.into(),
+    };
+    guard.held.push(Request::unchecked(ConnectionId(1), envelope));
+    guard.checker.add_names(Names::sample(NAMES_MAX + 1));
     guard.evict_names();
-    assert_eq!(guard.names.len(), NAMES_MAX + 1);
+    assert_eq!(guard.checker.names().len(), NAMES_MAX + 1);
     guard.held.clear();
     guard.evict_names();
-    assert_eq!(guard.names.len(), 0);
-    assert!(guard.names.get(StreamId(7)).is_some(), "it outlasts one eviction");
-    guard.names.evict();
-    assert!(guard.names.get(StreamId(7)).is_none());
+    assert_eq!(guard.checker.names().len(), 0);
+    assert!(guard.checker.names().get(StreamId(7)).is_some(), "it outlasts one eviction");
+    guard.checker.evict_names();
+    assert!(guard.checker.names().get(StreamId(7)).is_none());
 }

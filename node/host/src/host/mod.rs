@@ -10,6 +10,7 @@ mod certificate;
 mod config;
 mod credentials;
 mod damage_file;
+mod decoder;
 mod directory;
 mod disk;
 mod enforcer;
@@ -25,7 +26,6 @@ mod mesh;
 mod monitor;
 mod network;
 mod peers;
-mod preparer;
 mod proxy_threads;
 mod register;
 mod rejoin;
@@ -44,6 +44,7 @@ mod tables;
 mod throttle;
 mod timers;
 mod watch;
+mod workers;
 
 #[doc(hidden)]
 pub use self::api::ApiOptions;

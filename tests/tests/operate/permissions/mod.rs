@@ -16,4 +16,5 @@ mod reload;
 mod revocation;
 mod rig;
 mod start;
+mod threads;
 mod work;

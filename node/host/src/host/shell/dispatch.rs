@@ -6,15 +6,15 @@ use common::message::{CommitKind, CommitRequest, Hello, Refused};
 use common::transport::{CloseCode, CloseReason, ConnectionId, Event};
 use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
-use node::internal::{Input, Prepared};
+use node::internal::{Input, request_to_prepare};
 
 use super::{Shell, released_readers};
 use crate::access::Principal;
-use crate::host::guard::Lookup;
+use crate::host::decoder::{Checks, Decoded, Request};
+use crate::host::guard::{Judged, Lookup};
 use crate::host::mesh::is_shutdown;
 use crate::host::monitor::SUMMARY_REQUEST;
 use crate::host::peers::{Known, nobody, send_on};
-use crate::host::preparer::{Decoded, Request};
 
 /// One log filter selects both directions of the traffic.
 const TARGET: &str = "millrace_host::host::peers";
@@ -51,6 +51,7 @@ impl Shell {
     }
 
     pub(super) fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+        self.decoder.remove_caller(id);
         let Some((known, gone)) = self.peers.remove(id) else {
             if let Some(mesh) = &self.mesh {
                 self.watches.handle_closed(id, reason, mesh, &self.network);
@@ -76,11 +77,11 @@ impl Shell {
         // A peer that has not said who it is can only say that.
         let peer = known.peer.unwrap_or_else(nobody);
         let waits_for_hello = known.dialed.is_some() && known.peer.is_none();
-        let (envelope, prepared) = match decoded {
-            Some(Decoded { envelope, prepared }) => {
-                (envelope.map(|of| Envelope { from: peer.endpoint(of.from.role), ..of }), prepared)
+        let (envelope, checks) = match decoded {
+            Some(Decoded { envelope, checks }) => {
+                (envelope.map(|of| Envelope { from: peer.endpoint(of.from.role), ..of }), checks)
             }
-            None => (wire::decode(frame, peer, self.peers.me.node), None),
+            None => (wire::decode(frame, peer, self.peers.me.node), Checks::default()),
         };
         match envelope {
             Ok(envelope)
@@ -88,12 +89,7 @@ impl Shell {
             {
                 self.hold_back(id, frame);
             }
-            Ok(envelope) => {
-                let number = envelope.message.commit_request().map(|request| request.request);
-                self.prepared = number.map(|number| (id, number)).zip(prepared);
-                self.handle_envelope(id, envelope);
-                self.prepared = None;
-            }
+            Ok(envelope) => self.handle_request(Request { connection: id, envelope, checks }),
             Err(error @ WireError::Malformed(_)) => {
                 tracing::info!(target: TARGET, connection = %id, %error, "closing");
                 known.connection.close(CloseCode::PROTOCOL, &error.to_string());
@@ -108,7 +104,7 @@ impl Shell {
         }
     }
 
-    fn handle_envelope(&mut self, id: ConnectionId, mut envelope: Envelope) {
+    fn handle_request(&mut self, Request { connection: id, mut envelope, mut checks }: Request) {
         let Some(known) = self.peers.get(id) else { return };
         let Envelope { from, to, epoch, message } = &envelope;
         tracing::trace!(target: TARGET, ?from, ?to, %epoch, message = message.name(), "in");
@@ -143,23 +139,29 @@ impl Shell {
                 && self.feature_level().has(Feature::KafkaBlocks))
         {
             envelope.message = commit.request.clone().into();
+            checks.permission = None;
             // It may have blocks that were made of the batches.
-            self.prepared.take_if(|(_, prepared)| prepared.has_blocks());
+            checks.prepared.take_if(|prepared| prepared.has_blocks());
         }
+        let request = Request { connection: id, envelope, checks };
         if known.caller.is_some() {
-            return self.authorize([(id, envelope, None)]);
+            return self.authorize([(request, None)]);
         }
-        self.dispatch(id, envelope);
+        self.dispatch(request);
     }
 
     /// Dispatches, refuses or holds messages that the policy applies to.
     pub(super) fn authorize(
         &mut self,
-        messages: impl IntoIterator<Item = (ConnectionId, Envelope, Option<Lookup>)>,
+        requests: impl IntoIterator<Item = (Request, Option<Lookup>)>,
     ) {
-        for (id, envelope, lookup) in messages {
-            if let Some(envelope) = self.peers.judge(id, envelope, lookup, &self.machine) {
-                self.dispatch(id, envelope);
+        for (request, lookup) in requests {
+            match self.peers.judge(request, lookup, &self.machine) {
+                Judged::Dispatch(request) => self.dispatch(request),
+                Judged::Large(request, lookup, policy) => {
+                    self.check_permission(request, lookup, policy)
+                }
+                Judged::Done => {}
             }
         }
         if let (Some(guard), Some(lookups)) = (&mut self.peers.guard, &self.services.names) {
@@ -168,7 +170,7 @@ impl Shell {
     }
 
     /// Hands a message of a known peer to its receiver.
-    fn dispatch(&mut self, id: ConnectionId, envelope: Envelope) {
+    fn dispatch(&mut self, Request { connection: id, envelope, checks }: Request) {
         let Some(known) = self.peers.get(id) else { return };
         let may_move_cursors = known.is_client
             && released_readers::is_released(known.protocol)
@@ -177,11 +179,16 @@ impl Shell {
             Some(Some(catalog)) => self.services.restored_cursors.hold(&catalog, id, envelope),
             _ => Some(envelope),
         };
-        checked.into_iter().for_each(|envelope| self.dispatch_checked(id, envelope));
+        if let Some(envelope) = checked {
+            self.dispatch_checked(Request { connection: id, envelope, checks });
+        }
     }
 
-    pub(super) fn dispatch_checked(&mut self, id: ConnectionId, mut envelope: Envelope) {
-        let Some(known) = self.peers.get(id) else { return };
+    pub(super) fn dispatch_checked(
+        &mut self,
+        Request { connection, mut envelope, checks }: Request,
+    ) {
+        let Some(known) = self.peers.get(connection) else { return };
         if let Message::Join(join) = &envelope.message {
             let chain = known.connection.peer_certificates();
             let vouched = match &self.mesh {
@@ -258,7 +265,6 @@ impl Shell {
             let why = "the cluster is reconfigured, and this node's release is too old; upgrade it";
             return known.connection.close(CloseCode::PROTOCOL_MISMATCH, why);
         }
-        let connection = id;
         let id = match &envelope.message {
             Message::FindId(find) => Some(find.id),
             other => other.commit_request().and_then(|request| request.id),
@@ -282,40 +288,14 @@ impl Shell {
             self.step(Input::Message(Envelope { message, ..envelope }));
         }
         // A refusal replaces a request with one of another kind.
-        let request = envelope.message.commit_request().filter(|of| of.kind == CommitKind::User);
-        let key = request.map(|request| (connection, request.request));
-        if let Some((_, prepared)) = self.prepared.take_if(|(of, _)| Some(*of) == key) {
+        let is_user =
+            envelope.message.commit_request().is_some_and(|of| of.kind == CommitKind::User);
+        if let Some(prepared) = checks.prepared.filter(|_| is_user) {
             self.step(Input::Prepared(envelope, prepared));
-        } else if self.preparer.is_wanted_for(&envelope.message) {
-            self.prepare(Request { connection, envelope });
+        } else if request_to_prepare(self.machine.knobs(), &envelope.message).is_some() {
+            self.prepare(Request::unchecked(connection, envelope));
         } else {
             self.step(Input::Message(envelope));
-        }
-    }
-
-    fn prepare(&mut self, request: Request) {
-        if self.preparer.has_room_for(&request.envelope.message) {
-            let replica = node::internal::catalog(self.machine.node());
-            return self.preparer.submit(request, replica.map(|of| of.catalog).unwrap_or_default());
-        }
-        let Request { mut envelope, .. } = request;
-        let refusal = Refusal::new(
-            Code::Overloaded,
-            "the commits that wait for their checks fill proxy_bytes_max",
-        );
-        let commit = envelope.message.commit_request().expect("only commits are prepared");
-        envelope.message = common::transaction::refused(commit, &refusal).into();
-        self.step(Input::Message(envelope));
-    }
-
-    pub(super) fn handle_prepared(&mut self, request: Request, prepared: Prepared) {
-        // The proxy would take the request for that of a new client, which never leaves.
-        if self
-            .peers
-            .get(request.connection)
-            .is_some_and(|of| of.peer == Some(request.envelope.from.peer()))
-        {
-            self.step(Input::Prepared(request.envelope, Box::new(prepared)));
         }
     }
 
@@ -330,6 +310,9 @@ impl Shell {
         if let Some(protocol) = self.peers.admit_client(id, hello, self.mesh.is_some()) {
             self.end_lives_before(hello.peer);
             self.peers.name(id, hello.peer, true, protocol);
+            if let Some(caller) = self.peers.get(id).and_then(|known| known.caller.as_ref()) {
+                self.decoder.add_caller(id, caller.principal.clone());
+            }
         }
     }
 }

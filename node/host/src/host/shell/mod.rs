@@ -13,6 +13,7 @@
 
 mod cluster;
 mod dispatch;
+mod large;
 mod nodes;
 mod observe;
 mod open;
@@ -25,18 +26,21 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use common::archive::Response;
+use common::catalog::Catalog;
 use common::internal::Feature;
 use common::register::{RegisterAnswer, RegisterState};
-use common::transport::{CloseCode, ConnectionId, Event};
+use common::transport::{CloseCode, Event};
 use common::wire::Envelope;
-use common::{Epoch, Halt, Message, Note, RequestId, Role, Time};
+use common::{Epoch, Halt, Message, Note, Role, Time};
 use futures_util::future::LocalBoxFuture;
 use node::Readiness;
-use node::internal::{Action, Input, Prepared};
+use node::internal::{Action, Input};
 
+use self::large::Done;
 use super::catalog_file::CatalogFile;
 use super::credentials::Credentials;
 use super::damage_file::DamageFile;
+use super::decoder::{Decoder, Request};
 use super::disk::Disk;
 use super::idle::IdlePoll;
 use super::machine::Machine;
@@ -44,7 +48,6 @@ use super::mesh::Mesh;
 use super::monitor::Monitor;
 use super::network::{NODE_DIAL_DEADLINE, Network};
 use super::peers::Peers;
-use super::preparer::{Preparer, Request};
 use super::process;
 use super::proxy_threads::ProxyThreads;
 use super::register::RegisterThread;
@@ -55,6 +58,7 @@ use super::service::ServiceEvent;
 use super::services::{Listeners, Services};
 use super::timers::Timers;
 use super::watch::Watches;
+use super::workers::Workers;
 use crate::register::corruption;
 
 /// Network events that one turn takes before timers get theirs.
@@ -79,9 +83,8 @@ pub struct Shell {
     watches: Watches,
     network: Network,
     proxy_threads: ProxyThreads,
-    preparer: Preparer,
-    /// A network thread's checks of the commit that is being dispatched.
-    prepared: Option<((ConnectionId, RequestId), Box<Prepared>)>,
+    decoder: Decoder,
+    workers: Workers<Done>,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     services: Services,
@@ -110,7 +113,7 @@ enum Woken {
     Reload(Loaded),
     Register(RegisterAnswer),
     Service(ServiceEvent),
-    Prepared(Request, Prepared),
+    Worker(Done),
     Network(Event),
 }
 
@@ -217,7 +220,7 @@ impl Shell {
                 // A flood of network events must not delay these.
                 answer = next_answer(&mut self.register) => Some(Woken::Register(answer)),
                 event = self.services.next_event() => Some(Woken::Service(event)),
-                Some((request, checks)) = self.preparer.next() => Some(Woken::Prepared(request, checks)),
+                Some(done) = self.workers.next() => Some(Woken::Worker(done)),
                 Some(event) = self.network.events.recv() => Some(Woken::Network(event)),
                 () = self.disk.completed() => None,
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => None,
@@ -229,7 +232,7 @@ impl Shell {
                 Some(Woken::Reload(loaded)) => self.handle_reload(loaded),
                 Some(Woken::Register(answer)) => self.handle_register(answer),
                 Some(Woken::Service(event)) => self.handle_service_event(event),
-                Some(Woken::Prepared(request, checks)) => self.handle_prepared(request, checks),
+                Some(Woken::Worker(done)) => self.handle_done(done),
                 Some(Woken::Network(event)) => self.handle_event(event),
                 None => {}
             }
@@ -267,13 +270,23 @@ impl Shell {
             self.retry_register_copy();
         }
         self.services.share_catalog(self.machine.node());
-        self.preparer.share_catalog(self.machine.node());
+        self.decoder.set_catalog(self.catalog());
+        self.share_checker();
         if let Some(snapshot) = self.machine.catalog_snapshot() {
             self.catalog_file.save_if_due(snapshot);
         }
         for poll in self.monitor.polls(now, self.peers.me.endpoint(Role::Node)) {
             self.peers.send(&poll);
         }
+    }
+
+    /// Empty until the node has loaded it.
+    fn catalog(&self) -> Catalog {
+        node::internal::catalog(self.machine.node()).map(|of| of.catalog).unwrap_or_default()
+    }
+
+    fn share_checker(&self) {
+        self.peers.guard.iter().for_each(|guard| self.decoder.set_checker(guard.checker()));
     }
 
     /// Lets the connections send, if they have anything.
@@ -335,6 +348,7 @@ impl Shell {
             ServiceEvent::Names(found) => {
                 let guard = self.peers.guard.as_mut().expect("only a guard looks names up");
                 let held = guard.finish_lookup(found);
+                self.share_checker();
                 self.authorize(held);
             }
             ServiceEvent::Responses(responses) => {
@@ -344,7 +358,9 @@ impl Shell {
                 }
                 self.has_sent = true;
             }
-            ServiceEvent::Checked(id, envelope) => self.dispatch_checked(id, *envelope),
+            ServiceEvent::Checked(id, envelope) => {
+                self.dispatch_checked(Request::unchecked(id, *envelope))
+            }
             ServiceEvent::Archive(id, mut response) => {
                 // An older node could not copy or serve a stream with evictions.
                 if let Response::Checked(_, evictions) = &mut response
@@ -483,6 +499,10 @@ impl Shell {
 
     fn carry_out(&mut self, action: Action) {
         match action {
+            Action::Send(envelope @ Envelope { message: Message::Pulled(_), .. }) => {
+                self.has_sent = true;
+                self.send_pulled(envelope);
+            }
             Action::Send(mut envelope) => {
                 self.has_sent = true;
                 if let Message::Described(described) = &mut envelope.message

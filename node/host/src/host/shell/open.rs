@@ -18,6 +18,7 @@ use crate::host::catalog_file::CatalogFile;
 use crate::host::config::Config;
 use crate::host::credentials::{Credentials, certificates};
 use crate::host::damage_file::DamageFile;
+use crate::host::decoder::Decoder;
 use crate::host::disk::Disk;
 use crate::host::guard::Guard;
 use crate::host::idle::IdlePoll;
@@ -26,11 +27,11 @@ use crate::host::mesh::Mesh;
 use crate::host::monitor::Monitor;
 use crate::host::network::Network;
 use crate::host::peers::Peers;
-use crate::host::preparer::Preparer;
 use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use crate::host::register::RegisterThread;
 use crate::host::reload::Reloader;
 use crate::host::services::Services;
+use crate::host::workers::Workers;
 use crate::host::{ApiOptions, GatewayOptions, Place, directory, seed, settings};
 use crate::identity::register_copy::{enforce_feature_level, read_register_copy};
 use crate::identity::{self, Claim, check_format, id_in_log};
@@ -66,7 +67,7 @@ impl Shell {
         let tls = certificates(config)?;
         let reloader = Reloader::start(config, &tls.accepting, &tls.own_client)?;
         let network = Network::bind(config, &tls)?;
-        let preparer = Preparer::new(&config.knobs, network.endpoint(), peer.node);
+        let decoder = Decoder::start(&config.knobs, network.endpoint(), peer.node);
         let credentials = Credentials::new(config, tls.accepting, reloader)?;
 
         let bound = network.endpoint().local_addr().unwrap_or(config.listen);
@@ -99,8 +100,8 @@ impl Shell {
             watches: Default::default(),
             network,
             proxy_threads,
-            preparer,
-            prepared: None,
+            decoder,
+            workers: Workers::new(config.knobs.proxy_bytes_max),
             register,
             services,
             catalog_file,

@@ -1,0 +1,90 @@
+//! Runs the jobs that would delay a shared thread, within a budget of memory.
+
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
+
+use tokio::task::JoinSet;
+
+pub(super) struct Workers<T> {
+    threads_max: usize,
+    /// For the input of all jobs, and again for the buffers of the running ones, of which the last may exceed
+    /// it.
+    bytes_max: u64,
+    waiting: VecDeque<(Size, Box<dyn FnOnce() -> T + Send>)>,
+    running: JoinSet<(Size, T)>,
+    used: Size,
+}
+
+/// The memory of a job.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) input_bytes: u64,
+    /// What it allocates while it runs.
+    pub(super) buffer_bytes: u64,
+}
+
+impl<T: Send + 'static> Workers<T> {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        let core_count = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            // With one, a request at the limit would delay all others.
+            threads_max: (core_count / 2).max(2),
+            bytes_max,
+            waiting: VecDeque::new(),
+            running: JoinSet::new(),
+            used: Size::default(),
+        }
+    }
+
+    pub(super) const fn has_room_for(&self, size: Size) -> bool {
+        self.used.input_bytes == 0 || self.used.input_bytes + size.input_bytes <= self.bytes_max
+    }
+
+    pub(super) fn submit(&mut self, size: Size, job: impl FnOnce() -> T + Send + 'static) {
+        self.used.input_bytes += size.input_bytes;
+        self.waiting.push_back((size, Box::new(job)));
+        self.start_waiting();
+    }
+
+    /// `None` while nothing runs.
+    pub(super) async fn next(&mut self) -> Option<T> {
+        // A failed assertion must end the node, as on the main thread.
+        let done = self.running.join_next().await?;
+        let (size, result) = done.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+        self.used.input_bytes -= size.input_bytes;
+        self.used.buffer_bytes -= size.buffer_bytes;
+        self.start_waiting();
+        Some(result)
+    }
+
+    fn start_waiting(&mut self) {
+        while self.running.len() < self.threads_max {
+            let has_room = self.used.buffer_bytes < self.bytes_max;
+            let first =
+                self.waiting.iter().position(|(size, _)| has_room || size.buffer_bytes == 0);
+            let Some((size, job)) = first.and_then(|index| self.waiting.remove(index)) else {
+                return;
+            };
+            self.used.buffer_bytes += size.buffer_bytes;
+            self.running.spawn_blocking(move || (size, job()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_job_waits_for_its_buffers_and_lets_those_without_any_pass() {
+    let mut workers = Workers::new(100);
+    let size = |buffer_bytes| Size { input_bytes: 30, buffer_bytes };
+    let (release, released) = std::sync::mpsc::channel();
+    workers.submit(size(100), move || released.recv().unwrap());
+    workers.submit(size(1), || "second");
+    workers.submit(size(0), || "third");
+    assert!(!workers.has_room_for(size(0)));
+    assert_eq!(workers.next().await, Some("third"));
+    assert!(workers.has_room_for(size(0)));
+    assert_eq!(workers.running.len(), 1);
+    release.send("first").unwrap();
+    for expected in [Some("first"), Some("second"), None] {
+        assert_eq!(workers.next().await, expected);
+    }
+}
