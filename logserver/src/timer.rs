@@ -38,10 +38,12 @@ pub(crate) enum LogTimer {
     Watches,
     /// Requests stop waiting for a deferred announcement.
     Readers,
+    /// The next turn of the pulls that are served from the tail.
+    Deferred,
 }
 
 impl LogTimer {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Spares,
         Self::Pulls,
         Self::Finds,
@@ -58,6 +60,7 @@ impl LogTimer {
         Self::Evict,
         Self::Watches,
         Self::Readers,
+        Self::Deferred,
     ];
 
     pub(crate) const fn key(self) -> Timer {

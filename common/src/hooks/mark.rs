@@ -137,6 +137,8 @@ marks! {
     PullAnnounced "logserver.pull_announced" Common,
     /// A pull from disk was throttled in favour of commits.
     PullPaced "logserver.pull_paced" Common,
+    /// A pull from the tail waited for the next turn, because others had used this one.
+    PullDeferred "logserver.pull_deferred" Common,
     /// A block was left out, because none of its records matches the pull's filter.
     BlockLeftOut "logserver.block_left_out" Common,
     /// A compressed block was sent unfiltered, because the response had reached its decompression limit.

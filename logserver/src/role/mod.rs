@@ -199,6 +199,7 @@ impl LogServer {
                 self.serve_watches(cx, ..);
                 self.handle_news_timer(cx);
             }
+            LogTimer::Deferred => self.handle_deferred_timer(cx),
             LogTimer::Watches => self.serve_watches(cx, ..),
             LogTimer::Readers => self.readers.stop_waiting(),
             LogTimer::Ahead => self.handle_ahead_timer(cx),

@@ -143,10 +143,10 @@ impl Rig {
         }
     }
 
-    /// Delivers one event, then fires the `News` and `Ahead` timers while they are due.
+    /// Delivers one event, then fires the `News`, `Deferred` and `Ahead` timers while they are due.
     pub(crate) fn event(&mut self, event: Event) {
         self.run(|server, cx| server.step(cx, event));
-        for timer in [LogTimer::News.key(), LogTimer::Ahead.key()] {
+        for timer in [LogTimer::News, LogTimer::Deferred, LogTimer::Ahead].map(LogTimer::key) {
             while self.timers.get(&timer).is_some_and(|at| *at <= self.now) {
                 self.timers.remove(&timer);
                 self.run(|server, cx| server.step(cx, Event::Timer(timer)));

@@ -8,7 +8,7 @@
 //!      --> needs the disk while commits are running --> wait in the queue (see `throttle`)
 //!      --> evicted blocks --> read them from the archive (see `evicted`)
 //!      --> block locations not in memory --> look them up (see `lookup`)
-//!      --> new records --> all in the tail: respond
+//!      --> new records --> all in the tail: respond, in turns (see `deferred`)
 //!      |               |-> already read ahead: respond (see `ahead`)
 //!      |               `-> otherwise read, then respond
 //!      |                   a large response is announced, so that the next pull overlaps its transfer
@@ -20,6 +20,7 @@
 //! streams thus costs no more than a consumer of one.
 
 pub(super) mod ahead;
+mod deferred;
 pub(super) mod evicted;
 mod filtering;
 pub(super) mod gather;
@@ -39,6 +40,7 @@ use common::{
 };
 
 use self::ahead::{Ahead, Read};
+use self::deferred::Deferred;
 use self::filtering::{Filtered, apply_filter};
 use self::gather::{Gathered, Room, gather, gather_within, has_in_tail, join};
 use self::throttle::Throttle;
@@ -47,6 +49,7 @@ use super::LogServer;
 use super::epoch::Epochs;
 use super::lookup::{IndexLookups, Then};
 use super::repair::block::Finder;
+use crate::log::index::BlockRef;
 use crate::log::store::disk_index::Found;
 use crate::log::{Log, ReadFailure, ReadId};
 use crate::timer::LogTimer;
@@ -112,6 +115,7 @@ pub(super) struct Pulls {
     wants: BTreeSet<(Version, PullId)>,
     /// Pulls that need the disk, and wait for a read slot or for the throttle.
     queued: VecDeque<(Endpoint, Pull)>,
+    deferred: Deferred,
     pub(super) reading: BTreeMap<ReadId, Reading>,
     pub(super) ahead: Ahead,
     pub(super) pace: Throttle,
@@ -180,7 +184,7 @@ impl Pulls {
 
     pub(super) fn reading_count(&self) -> usize {
         let asked = self.reading.values().filter(|reading| reading.wanted == Wanted::Now);
-        self.queued.len() + asked.count()
+        self.queued.len() + self.deferred.len() + asked.count()
     }
 
     /// Records the streams of an accepted version, to wake their pulls when it becomes visible.
@@ -233,6 +237,7 @@ impl Pulls {
         }
         self.entered.forget(peer);
         self.queued.retain(|(from, _)| from.peer() != peer);
+        self.deferred.forget(peer);
         self.ahead.forget(peer);
         for reading in self.reading.values_mut().filter(|reading| reading.from.peer() == peer) {
             reading.wanted = Wanted::Never;
@@ -373,10 +378,14 @@ impl LogServer {
         let earlier = self.pulls.take_earlier(from, &pull);
         if pull.bytes_max == 0 {
             self.archive.withdraw(from, pull.request);
+            self.pulls.deferred.remove(from, pull.request);
             return self.pulls.drop_queued(from, pull.request);
         }
         if let Err((code, detail)) = self.judge_pull(cx, from, &pull) {
             return self.epochs.refuse(cx, from, pull.request, code, detail);
+        }
+        if self.pulls.deferred.contains(from, pull.request) {
+            return self.pulls.deferred.insert(cx, from, pull);
         }
         let limit = self.log.served_limit();
         if has_news(&self.log, &pull, limit) {
@@ -435,7 +444,7 @@ impl LogServer {
             }
         };
         if has_in_tail(&self.log, &answer) {
-            return self.answer_from_tail(cx, from, &pull, answer);
+            return self.answer_from_tail(cx, from, pull, answer);
         }
         if self.pulls.is_reading_full(&self.lookups, READING_MAX) {
             return self.pulls.enqueue(from, pull);
@@ -457,17 +466,23 @@ impl LogServer {
         &mut self,
         cx: &mut Cx<'_>,
         from: Endpoint,
-        pull: &Pull,
+        pull: Pull,
         mut answer: Gathered,
     ) {
-        answer.split_off_unpacked(Room::of_bytes(bytes_max_of(cx, pull)), |_, (stream, block)| {
+        if self.pulls.deferred.must_wait(cx, from) {
+            return self.pulls.deferred.insert(cx, from, pull);
+        }
+        let unpacked = |(stream, block): &(StreamId, BlockRef)| {
             let body = self.log.tail().body(*stream, block.version);
             body.and_then(|body| body.pieces().first()).map_or(0, |first| unpacked_bytes(first))
-        });
+        };
+        answer.split_off_unpacked(Room::of_bytes(bytes_max_of(cx, &pull)), |_, of| unpacked(of));
+        let raw_bytes = answer.blocks.iter().map(|of| unpacked(of).max(of.1.bytes.into())).sum();
+        self.pulls.deferred.charge(raw_bytes);
         if !answer.blocks.is_empty() {
             cx.mark(Mark::PullFromTail);
         }
-        self.answer_pull(cx, from, pull, answer, &BTreeMap::new());
+        self.answer_pull(cx, from, &pull, answer, &BTreeMap::new());
     }
 
     pub(super) fn answer_pull(
@@ -616,7 +631,7 @@ impl LogServer {
                     continue;
                 }
                 let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
-                self.answer_from_tail(cx, from, &pull, answer);
+                self.answer_from_tail(cx, from, pull, answer);
             } else if has_news(&self.log, pull, limit) {
                 let Waiting { from, pull, .. } = self.pulls.take(id).expect("it waits");
                 self.serve_again(cx, from, pull);

@@ -548,3 +548,30 @@ fn consumers_are_found_again_after_each_answer() {
     rig.event(Event::PeerDown(client().peer()));
     rig.server.check_all();
 }
+
+#[test]
+fn clients_take_turns_once_a_turn_has_sent_its_share_from_the_tail() {
+    let mut rig = filled(1, 1, 2000);
+    rig.knobs.pull_bytes_max = 2000;
+    let mut step = |event| {
+        rig.run(|server, cx| server.step(cx, event));
+        Vec::from_iter(answers(&mut rig).iter().map(|pulled| pulled.request.0))
+    };
+    let pull = |node, request, bytes_max| {
+        let (request, streams) = (RequestId(request), vec![StreamId(17)]);
+        let (after, want, filter) = (Version::ZERO, Version::ZERO, Filter::new());
+        let message = Pull { request, streams, after, bytes_max, wait_ms: 0, want, filter }.into();
+        Event::Message { from: endpoint(node, Role::Client), epoch: common::Epoch::ZERO, message }
+    };
+    assert_eq!(step(pull(100, 1, 1)), [1]);
+    // The second is retransmitted, and the third is cancelled.
+    for (request, bytes_max) in [(2, 1), (3, 1), (4, 1), (2, 1), (3, 0)] {
+        assert!(step(pull(100, request, bytes_max)).is_empty());
+    }
+    assert!(step(pull(101, 5, 1)).is_empty());
+    assert!(step(pull(102, 6, 1)).is_empty());
+    step(Event::PeerDown(endpoint(102, Role::Client).peer()));
+    for turn in [&[2][..], &[5], &[4], &[]] {
+        assert_eq!(step(Event::Timer(crate::timer::LogTimer::Deferred.key())), turn);
+    }
+}
