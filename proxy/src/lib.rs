@@ -125,7 +125,7 @@ use settle::Settlements;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::catalog::server::CatalogServer;
-    pub use crate::prepare::{Prepared, is_slow_to_check, prepare, request_to_prepare};
+    pub use crate::prepare::{Prepared, prepare, request_to_prepare};
     pub use crate::status::Contention;
     pub use crate::table_space::SpaceReport;
 }

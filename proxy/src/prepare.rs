@@ -30,22 +30,16 @@ pub struct Prepared {
     ranges: [Ranges; 2],
 }
 
-/// The request of a message, if it has its records and is [slow to check](is_slow_to_check).
+/// The request of a message, if its checks take over about a millisecond. Less is not worth two hand-overs.
 #[must_use]
 pub fn request_to_prepare<'a>(knobs: &Knobs, message: &'a Message) -> Option<&'a CommitRequest> {
     let request =
         message.commit_request().filter(|_| !matches!(message, Message::RepeatCommit(_)))?;
-    is_slow_to_check(knobs, request).then_some(request)
-}
-
-/// Whether its checks take over about a millisecond. Less is not worth two hand-overs.
-#[must_use]
-pub fn is_slow_to_check(knobs: &Knobs, request: &CommitRequest) -> bool {
     let record_count = request.sections.iter().map(|of| u64::from(of.record_count)).sum::<u64>();
     let item_count = record_count + (request.reads.len() + request.writes.len()) as u64;
     let is_large =
         item_count >= knobs.transaction_ranges_max / 50 || is_large_upload(request, knobs);
-    is_large && !knobs.plants.is_active(InjectedBug::ChecksOnMainThread)
+    (is_large && !knobs.plants.is_active(InjectedBug::ChecksOnMainThread)).then_some(request)
 }
 
 /// Checks the request of a message. `None` if it has none, or lacks its records.

@@ -16,7 +16,7 @@ use common::{
     Time, WallTime,
 };
 
-pub use proxy::internal::{Prepared, SpaceReport, is_slow_to_check, prepare, request_to_prepare};
+pub use proxy::internal::{Prepared, SpaceReport, prepare, request_to_prepare};
 pub use sequencer::leader::LogSize;
 
 pub use crate::identity::{Identity, check_feature_level};

@@ -46,9 +46,6 @@ async fn pulled_block(node: &Node, protocol_max: u16, pull: Pull) -> bytes::Byte
     peer.send(Lane::Control, Hello { protocol_max, ..peer.hello() }).await;
     peer.receive(Lane::Control).await;
     peer.write(Lane::Pull, &wire::encode(&peer.envelope(Role::LogServer, pull)).to_bytes()).await;
-    loop {
-        if let Message::Pulled(pulled) = peer.receive(Lane::Pull).await {
-            return pulled.payload.contiguous();
-        }
-    }
+    let Message::Pulled(pulled) = peer.receive(Lane::Pull).await else { panic!("no records") };
+    pulled.payload.contiguous()
 }

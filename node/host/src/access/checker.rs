@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use common::Message;
 use common::message::Pulled;
+use common::{Knobs, Message};
 
 use super::native::{begun_cursors, check_message, check_pulled};
 use super::{Access, Grants, Names, Principal, Verdict};
+
+/// A record of the catalog or the ledger has about so many bytes, or more.
+const SYSTEM_RECORD_BYTES: u64 = 32;
 
 /// The policy, and the names of the streams. A clone takes constant time, and keeps its names.
 #[derive(Clone)]
@@ -26,6 +29,16 @@ pub(crate) struct Permission {
 impl Checker {
     pub(crate) fn new(access: Access) -> Self {
         Self { access, names: Names::default(), eviction_count: 0 }
+    }
+
+    /// Whether the check takes over about a millisecond. An unlisted principal is denied at once.
+    pub(crate) fn is_slow(&self, knobs: &Knobs, principal: &Principal, message: &Message) -> bool {
+        let Some(request) = message.commit_request() else { return false };
+        let system = request.sections.iter().filter(|section| section.stream.is_system());
+        let system_bytes = system.map(|section| u64::from(section.bytes)).sum::<u64>();
+        let count = (request.reads.len() + request.writes.len() + request.sections.len()) as u64;
+        count + system_bytes / SYSTEM_RECORD_BYTES >= knobs.transaction_ranges_max / 50
+            && self.access.grants(principal).is_listed
     }
 
     pub(crate) fn check(&self, principal: &Principal, message: &Message) -> Permission {

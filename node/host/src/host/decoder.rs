@@ -7,7 +7,7 @@ use common::catalog::Catalog;
 use common::transport::{ConnectionId, QuicEndpoint};
 use common::wire::{self, Envelope, WireError};
 use common::{Knobs, Message, NodeId};
-use node::internal::{Prepared, is_slow_to_check, prepare};
+use node::internal::{Prepared, prepare, request_to_prepare};
 use tokio::sync::watch;
 
 use super::peers::nobody;
@@ -15,7 +15,7 @@ use crate::access::{Checker, Permission, Principal};
 
 pub(super) struct Decoder(watch::Sender<Shared>);
 
-/// The main thread repeats the checks for which this was too old.
+/// A copy of the main thread's state. That thread repeats a check if the copy was outdated.
 #[derive(Default)]
 struct Shared {
     catalog: Catalog,
@@ -30,7 +30,7 @@ pub(super) struct Decoded {
     pub(super) checks: Checks,
 }
 
-/// What other threads have found out about a message.
+/// The results of the checks that other threads have made of a message.
 #[derive(Default)]
 pub(super) struct Checks {
     pub(super) permission: Option<Permission>,
@@ -92,22 +92,17 @@ impl Request {
     }
 }
 
-/// A large commit would delay the other connections of a thread, so it is left to a worker.
-pub(super) fn is_large(knobs: &Knobs, message: &Message) -> bool {
-    message.commit_request().is_some_and(|request| is_slow_to_check(knobs, request))
-}
-
+/// A slow check would delay the thread's other connections, so it is left to a worker.
 fn check(
     knobs: &Knobs,
     catalog: &Catalog,
     policy: Option<&(Checker, Principal)>,
     message: &Message,
 ) -> Checks {
-    if is_large(knobs, message) {
-        return Checks::default();
-    }
+    let policy = policy.filter(|(checker, principal)| !checker.is_slow(knobs, principal, message));
+    let is_small = request_to_prepare(knobs, message).is_none();
     Checks {
         permission: policy.map(|(checker, principal)| checker.check(principal, message)),
-        prepared: prepare(knobs, catalog, message).map(Box::new),
+        prepared: is_small.then(|| prepare(knobs, catalog, message)).flatten().map(Box::new),
     }
 }

@@ -16,7 +16,7 @@ use common::transaction::{self, request_bytes};
 use common::transport::{CloseCode, Connection, ConnectionId};
 use common::{Code, Message, Refusal, StreamId};
 
-use super::decoder::{Request, is_large};
+use super::decoder::Request;
 use super::machine::Machine;
 use super::mesh::Mesh;
 use super::peers::Peers;
@@ -206,7 +206,12 @@ impl Peers {
         }
         let verdict = match earlier.flatten() {
             Some(verdict) => verdict,
-            None if is_large(machine.knobs(), &request.envelope.message) => {
+            None if checker.is_slow(
+                machine.knobs(),
+                &caller.principal,
+                &request.envelope.message,
+            ) =>
+            {
                 return Judged::Large(request, lookup, (checker.clone(), caller.principal.clone()));
             }
             None => checker.check(&caller.principal, &request.envelope.message).into_verdict(),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::panic::resume_unwind;
 
+use common::{Code, Refusal};
 use tokio::task::JoinSet;
 
 pub(super) struct Workers<T> {
@@ -36,8 +37,16 @@ impl<T: Send + 'static> Workers<T> {
         }
     }
 
-    pub(super) const fn has_room_for(&self, size: Size) -> bool {
-        self.used.input_bytes == 0 || self.used.input_bytes + size.input_bytes <= self.bytes_max
+    /// A lone job may have any size.
+    pub(super) fn check_room(&self, size: Size) -> Result<(), Refusal> {
+        let (used, max) = (self.used.input_bytes, self.bytes_max);
+        if used == 0 || used + size.input_bytes <= max {
+            return Ok(());
+        }
+        let detail = format!(
+            "large messages of {used} bytes wait for a worker; proxy_bytes_max allows {max}"
+        );
+        Err(Refusal::new(Code::Overloaded, detail))
     }
 
     pub(super) fn submit(&mut self, size: Size, job: impl FnOnce() -> T + Send + 'static) {
@@ -79,9 +88,9 @@ async fn a_job_waits_for_its_buffers_and_lets_those_without_any_pass() {
     workers.submit(size(100), move || released.recv().unwrap());
     workers.submit(size(1), || "second");
     workers.submit(size(0), || "third");
-    assert!(!workers.has_room_for(size(0)));
+    assert_eq!(workers.check_room(size(0)).unwrap_err().code(), Code::Overloaded);
     assert_eq!(workers.next().await, Some("third"));
-    assert!(workers.has_room_for(size(0)));
+    assert_eq!(workers.check_room(size(0)), Ok(()));
     assert_eq!(workers.running.len(), 1);
     release.send("first").unwrap();
     for expected in [Some("first"), Some("second"), None] {

@@ -1,26 +1,60 @@
-//! Gives the work on large messages to the workers, so that no step takes time for each record.
+//! Gives the work on large messages to workers, so that no step takes time for each record.
+
+use std::collections::BTreeSet;
 
 use common::internal::is_large_upload;
-use common::message::Refused;
+use common::message::{CommitRequest, Pulling, Refused};
 use common::transaction::{refused, request_bytes};
 use common::wire::Envelope;
-use common::{Code, Message, Refusal};
+use common::{Endpoint, Knobs, Message, Refusal, RequestId};
 use node::internal::{Input, prepare};
 
 use super::Shell;
 use crate::access::{Checker, Principal};
 use crate::host::decoder::Request;
 use crate::host::guard::Lookup;
-use crate::host::workers::Size;
+use crate::host::workers::{Size, Workers};
 
 /// Compressing more records for an earlier release takes over about 50 ms.
 const DOWNGRADED_BYTES_MAX: u64 = 8 << 20;
+
+/// Each kind of job has its own workers, so that neither readers nor refused callers delay a commit.
+pub(super) struct Jobs {
+    permissions: Workers<Done>,
+    commits: Workers<Done>,
+    responses: Workers<Done>,
+    /// The pulls of those responses.
+    downgrading: BTreeSet<(Endpoint, RequestId)>,
+}
 
 /// The result of a worker.
 pub(super) enum Done {
     Permission(Request, Option<Lookup>),
     Prepared(Request),
-    Downgraded(Envelope),
+    /// With the response's announcement.
+    Downgraded(Envelope, Pulling),
+}
+
+impl Jobs {
+    pub(super) fn new(knobs: &Knobs) -> Self {
+        Self {
+            permissions: Workers::new(knobs.proxy_bytes_max / 2),
+            commits: Workers::new(knobs.proxy_bytes_max),
+            responses: Workers::new(knobs.proxy_bytes_max / 2),
+            downgrading: BTreeSet::new(),
+        }
+    }
+
+    /// `None` while nothing runs.
+    pub(super) async fn next(&mut self) -> Option<Done> {
+        tokio::select! {
+            biased;
+            Some(done) = self.commits.next() => Some(done),
+            Some(done) = self.permissions.next() => Some(done),
+            Some(done) = self.responses.next() => Some(done),
+            else => None,
+        }
+    }
 }
 
 impl Shell {
@@ -37,77 +71,86 @@ impl Shell {
                     self.step(Input::Prepared(envelope, checks.prepared.expect("it has a commit")));
                 }
             }
-            Done::Downgraded(envelope) => {
+            Done::Downgraded(envelope, pulling) => {
+                self.jobs.downgrading.remove(&(envelope.to, pulling.request));
                 self.has_sent = true;
                 self.peers.send(&envelope);
+                self.peers.send(&Envelope { message: pulling.into(), ..envelope });
             }
         }
     }
 
     pub(super) fn check_permission(
         &mut self,
-        request: Request,
+        mut request: Request,
         lookup: Option<Lookup>,
         (checker, principal): (Checker, Principal),
     ) {
-        self.submit_commit(request, 0, move |mut request| {
+        let size = Size { input_bytes: request_bytes(commit_of(&request)), buffer_bytes: 0 };
+        if let Err(refusal) = self.jobs.permissions.check_room(size) {
+            return self.refuse_commit(&request, &refusal);
+        }
+        self.jobs.permissions.submit(size, move || {
             request.checks.permission = Some(checker.check(&principal, &request.envelope.message));
             Done::Permission(request, lookup)
         });
     }
 
-    pub(super) fn prepare(&mut self, request: Request) {
+    pub(super) fn prepare(&mut self, mut request: Request) {
         let (knobs, catalog) = (self.machine.knobs().clone(), self.catalog());
-        let upload =
-            request.envelope.message.commit_request().filter(|of| is_large_upload(of, &knobs));
+        let commit = commit_of(&request);
         // A block is gathered, and then compressed.
-        let buffer_bytes = upload.map_or(0, |of| 2 * of.payload.len() as u64);
-        self.submit_commit(request, buffer_bytes, move |mut request| {
+        let buffer_bytes =
+            if is_large_upload(commit, &knobs) { 2 * commit.payload.len() } else { 0 };
+        let size = Size { input_bytes: request_bytes(commit), buffer_bytes: buffer_bytes as u64 };
+        if let Err(refusal) = self.jobs.commits.check_room(size) {
+            return self.refuse_commit(&request, &refusal);
+        }
+        self.jobs.commits.submit(size, move || {
             request.checks.prepared =
                 prepare(&knobs, &catalog, &request.envelope.message).map(Box::new);
             Done::Prepared(request)
         });
     }
 
-    /// Sends a response to a pull.
-    pub(super) fn send_pulled(&mut self, mut envelope: Envelope) {
-        let (Message::Pulled(pulled), Some(protocol)) =
-            (&envelope.message, self.peers.client_protocol(envelope.to))
-        else {
-            return self.peers.send(&envelope);
+    /// Sends a message, unless a worker must first compress it for an earlier client.
+    pub(super) fn send_or_downgrade(&mut self, mut envelope: Envelope) {
+        let is_downgrading = |request| self.jobs.downgrading.contains(&(envelope.to, request));
+        let (pulled, protocol) = match &envelope.message {
+            // The client would send its next pull, whose response would overtake this one.
+            Message::Pulling(pulling) if is_downgrading(pulling.request) => return,
+            Message::Pulled(pulled) if is_downgrading(pulled.request) => return,
+            Message::Pulled(pulled)
+                if let Some(protocol) = self.peers.client_protocol(envelope.to) =>
+            {
+                (pulled, protocol)
+            }
+            _ => return self.peers.send(&envelope),
         };
         let bytes = pulled.bytes_to_downgrade(protocol);
         if bytes <= DOWNGRADED_BYTES_MAX {
             return self.peers.send(&envelope);
         }
-        let size = Size { input_bytes: pulled.payload.len() as u64, buffer_bytes: 2 * bytes };
-        if !self.workers.has_room_for(size) {
-            envelope.message = Refused { request: pulled.request, refusal: overloaded() }.into();
+        // The uncompressed size also limits the time that the queue takes.
+        let size = Size { input_bytes: bytes, buffer_bytes: 2 * bytes };
+        if let Err(refusal) = self.jobs.responses.check_room(size) {
+            envelope.message = Refused { request: pulled.request, refusal }.into();
             return self.peers.send(&envelope);
         }
         let pulled = pulled.clone();
-        self.workers.submit(size, move || {
+        self.jobs.downgrading.insert((envelope.to, pulled.request));
+        self.jobs.responses.submit(size, move || {
             envelope.message = pulled.for_protocol(protocol).expect("it has such a block").into();
-            Done::Downgraded(envelope)
+            Done::Downgraded(envelope, Pulling { request: pulled.request, through: pulled.through })
         });
     }
 
-    fn submit_commit(
-        &mut self,
-        request: Request,
-        buffer_bytes: u64,
-        job: impl FnOnce(Request) -> Done + Send + 'static,
-    ) {
-        let commit = request.envelope.message.commit_request().expect("the caller has checked");
-        let size = Size { input_bytes: request_bytes(commit), buffer_bytes };
-        if self.workers.has_room_for(size) {
-            return self.workers.submit(size, move || job(request));
-        }
-        let message = refused(commit, &overloaded()).into();
+    fn refuse_commit(&mut self, request: &Request, refusal: &Refusal) {
+        let message = refused(commit_of(request), refusal).into();
         self.step(Input::Message(Envelope { message, ..request.envelope }));
     }
 }
 
-fn overloaded() -> Refusal {
-    Refusal::new(Code::Overloaded, "the large messages that wait for a thread fill proxy_bytes_max")
+fn commit_of(request: &Request) -> &CommitRequest {
+    request.envelope.message.commit_request().expect("only commits have slow checks")
 }

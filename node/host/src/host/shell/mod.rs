@@ -36,7 +36,7 @@ use futures_util::future::LocalBoxFuture;
 use node::Readiness;
 use node::internal::{Action, Input};
 
-use self::large::Done;
+use self::large::{Done, Jobs};
 use super::catalog_file::CatalogFile;
 use super::credentials::Credentials;
 use super::damage_file::DamageFile;
@@ -58,7 +58,6 @@ use super::service::ServiceEvent;
 use super::services::{Listeners, Services};
 use super::timers::Timers;
 use super::watch::Watches;
-use super::workers::Workers;
 use crate::register::corruption;
 
 /// Network events that one turn takes before timers get theirs.
@@ -84,7 +83,7 @@ pub struct Shell {
     network: Network,
     proxy_threads: ProxyThreads,
     decoder: Decoder,
-    workers: Workers<Done>,
+    jobs: Jobs,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
     register: Option<RegisterThread>,
     services: Services,
@@ -220,7 +219,7 @@ impl Shell {
                 // A flood of network events must not delay these.
                 answer = next_answer(&mut self.register) => Some(Woken::Register(answer)),
                 event = self.services.next_event() => Some(Woken::Service(event)),
-                Some(done) = self.workers.next() => Some(Woken::Worker(done)),
+                Some(done) = self.jobs.next() => Some(Woken::Worker(done)),
                 Some(event) = self.network.events.recv() => Some(Woken::Network(event)),
                 () = self.disk.completed() => None,
                 () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => None,
@@ -499,10 +498,6 @@ impl Shell {
 
     fn carry_out(&mut self, action: Action) {
         match action {
-            Action::Send(envelope @ Envelope { message: Message::Pulled(_), .. }) => {
-                self.has_sent = true;
-                self.send_pulled(envelope);
-            }
             Action::Send(mut envelope) => {
                 self.has_sent = true;
                 if let Message::Described(described) = &mut envelope.message
@@ -514,7 +509,7 @@ impl Shell {
                 {
                     released_readers::show_replacements(&catalog, described);
                 }
-                self.peers.send(&envelope);
+                self.send_or_downgrade(envelope);
             }
             Action::Arm { key, at } => self.timers.arm(key, at),
             Action::Disarm(key) => self.timers.disarm(key),

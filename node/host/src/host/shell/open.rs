@@ -31,7 +31,6 @@ use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use crate::host::register::RegisterThread;
 use crate::host::reload::Reloader;
 use crate::host::services::Services;
-use crate::host::workers::Workers;
 use crate::host::{ApiOptions, GatewayOptions, Place, directory, seed, settings};
 use crate::identity::register_copy::{enforce_feature_level, read_register_copy};
 use crate::identity::{self, Claim, check_format, id_in_log};
@@ -101,7 +100,7 @@ impl Shell {
             network,
             proxy_threads,
             decoder,
-            workers: Workers::new(config.knobs.proxy_bytes_max),
+            jobs: super::large::Jobs::new(&config.knobs),
             register,
             services,
             catalog_file,
