@@ -1,10 +1,11 @@
 //! Ranges of keys: as applications give them, and as resolvers see them.
 
 use core::ops::Bound;
+use std::borrow::Cow;
 
 use bytes::Bytes;
 use common::message::RowQuery;
-use common::table::stream_of_conflict_key;
+use common::table::{PREFIX_BYTES, conflict_key, conflict_key_end, stream_of_conflict_key};
 use common::transaction::append_key;
 use common::{KeyRange, RangeEnd, StreamId};
 
@@ -134,6 +135,26 @@ impl ConflictRange {
             begin: &self.begin,
             end: self.end.as_deref().map_or(RangeEnd::Point, RangeEnd::Before),
         }
+    }
+
+    /// Widens the bounds that are longer than a key, such as the start of the page after a longest key.
+    pub(crate) fn within(&self, key_bytes_max: usize) -> Cow<'_, Self> {
+        let (Some(table), Some(end)) = (self.table(), &self.end) else {
+            return Cow::Borrowed(self);
+        };
+        if self.begin.len().max(end.len()) <= key_bytes_max {
+            return Cow::Borrowed(self);
+        }
+        let end = match end.len() > key_bytes_max {
+            true => Range::prefix(&end[PREFIX_BYTES..key_bytes_max])
+                .end
+                .map_or_else(|| conflict_key_end(table), |end| conflict_key(table, &end)),
+            false => end.clone(),
+        };
+        Cow::Owned(Self {
+            begin: self.begin[..self.begin.len().min(key_bytes_max)].to_vec(),
+            end: Some(end),
+        })
     }
 
     pub(crate) fn declare_read(&self, transaction: &mut client::Transaction) {

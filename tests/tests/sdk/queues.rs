@@ -63,3 +63,26 @@ fn a_range_delete_spans_pages_and_precedes_the_other_writes() {
         );
     });
 }
+
+#[test]
+fn a_page_can_begin_or_end_after_a_longest_key() {
+    with_table(async |node, db, table| {
+        let keys = ["a", "b", "c"].map(|letter| letter.repeat(10_231));
+        for key in &keys {
+            put(&db, &table, key, &"x".repeat(1_500_000)).await;
+        }
+        let page = Range::between("", format!("{}\0", keys[1])).after(&keys[0]);
+        let is_first = std::cell::Cell::new(true);
+        let read = db.run(async |tx| {
+            let rows = tx.scan(&table, page.clone()).await?;
+            if is_first.replace(false) {
+                put(&db, &table, &keys[1], &"y".repeat(1_500_000)).await;
+            }
+            tx.put(&table, "last", "")?;
+            Ok(Vec::from_iter(rows.iter().map(|(_, value)| value[0])))
+        });
+        assert_eq!(read.await.unwrap(), b"y");
+        let writes = json!([{"table": "t", "delete": true, "prefix": ""}]);
+        assert_eq!(call(node, "transact", json!({"writes": writes}))["deleted_counts"], json!([4]));
+    });
+}

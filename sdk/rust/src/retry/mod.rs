@@ -345,8 +345,10 @@ impl Attempts {
             return Err(Failure::conflict(error, buffer, &[read]));
         }
         let ranges_max = self.db.0.knobs.transaction_ranges_max;
-        let mut request =
-            buffer.take_request(ranges_max.saturating_sub(self.reservations.len() as u64));
+        let mut request = buffer.take_request(
+            ranges_max.saturating_sub(self.reservations.len() as u64),
+            self.db.0.knobs.key_bytes_max as usize,
+        );
         for reservation in &self.reservations {
             request.write_point(&reservation.id.key());
         }

@@ -267,10 +267,14 @@ impl Buffer {
     }
 
     /// Takes out the records, with all ranges declared.
-    pub(crate) fn take_request(&mut self, ranges_max: u64) -> client::Transaction {
+    pub(crate) fn take_request(
+        &mut self,
+        ranges_max: u64,
+        key_bytes_max: usize,
+    ) -> client::Transaction {
         let mut request = core::mem::take(&mut self.request);
         request.read_version(self.read_version.unwrap_or_default()).report_conflicts();
-        self.reads.keys().for_each(|range| range.declare_read(&mut request));
+        self.reads.keys().for_each(|range| range.within(key_bytes_max).declare_read(&mut request));
         for key in self.names.iter().filter_map(|entry| entry.conflict_key()) {
             request.read_point(&key);
         }
