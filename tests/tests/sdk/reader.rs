@@ -403,6 +403,25 @@ fn a_long_pull_holds_its_rows_until_it_ends() {
 }
 
 #[test]
+fn a_new_reader_outlasts_the_first_trim_of_its_table() {
+    with_node(async |node, db| {
+        let table = db.table("t").await.unwrap();
+        db.mark_applied("c", &[table.stream()], db.latest_version().await.unwrap()).await.unwrap();
+        for _ in 0..20 {
+            put(&db, &table, "a", &"x".repeat(600_000)).await;
+        }
+        put(&db, &table, "a", "last").await;
+        // The cursor delays the trim, as the snapshot's first minute does.
+        node.cli(&["stream", "compact", "t"]);
+        let mut reader = db.read_tables(&["t"], Options::new().once()).await.unwrap();
+        db.unsubscribe("c", &[table.stream()]).await.unwrap();
+        node.cli(&["stream", "compact", "t"]);
+        assert_eq!(db.offsets(table.stream()).await.unwrap().start.0, 21);
+        assert_eq!(next_commit(&mut reader).await.0, "reset t; t a=last");
+    });
+}
+
+#[test]
 fn the_api_and_the_command_format_the_same_events_and_share_positions() {
     with_node(async |node, db| {
         let table = db.table("t").await.unwrap();

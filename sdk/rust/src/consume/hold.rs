@@ -11,7 +11,7 @@ use super::cursors::{Cursors, Lease};
 use super::follower::Starts;
 use crate::{Database, Result, Version, lock};
 
-/// Shorter scans commit nothing. Compaction leaves the records for a minute.
+/// Shorter scans commit nothing. Compaction leaves the newest snapshot for a minute.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The cursors of a scan that is abandoned, or paused for so long, are dropped.
 const LEASE_MS: u64 = 300_000;

@@ -147,8 +147,8 @@ impl Database {
         } else if let Some(after) = options.after.filter(|_| options.consumer.is_none()) {
             salvage().await?.check_start(after)?;
         }
-        let (listed, subscribing) = (Vec::from_iter(tables), options.for_subscription());
         let latest = self.latest_version().await?;
+        let (listed, subscribing) = (Vec::from_iter(tables), options.for_subscription(latest));
         let new = self.find_new(tables, &options, latest).await?;
         let subscription = match options.cursor_name() {
             Some(name) => self.subscribe_with(&name, &listed, subscribing).await?,

@@ -128,7 +128,7 @@ impl TableReaderOptions {
         self.after.map_or(self.consumer.is_none(), |after| after == Version::ZERO)
     }
 
-    pub(super) fn for_subscription(&self) -> SubscribeOptions {
+    pub(super) fn for_subscription(&self, latest: Version) -> SubscribeOptions {
         let mut options = SubscribeOptions::new().annotate().watermarks(WATERMARK_INTERVAL);
         options.is_remote = self.is_remote;
         let options = options.refuse_new_cursors(self.refusal_of_new.clone());
@@ -138,7 +138,8 @@ impl TableReaderOptions {
                 options.start(after.map_or(Start::Oldest, Start::After)).deliver_resets()
             }
             (_, Some(after), None) if after > Version::ZERO => options.start(Start::After(after)),
-            _ => options,
+            // The oldest records may be trimmed at any moment, but the rows of a version stay for a minute.
+            _ => options.start(Start::After(latest)).with_rows(),
         }
     }
 }
