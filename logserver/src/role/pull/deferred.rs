@@ -4,6 +4,7 @@
 //! records, further pulls wait for a timer, and commits and heartbeats come between. Clients take turns.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use common::message::Pull;
 use common::{Cx, Endpoint, Mark, Peer, RequestId};
@@ -14,6 +15,8 @@ use crate::timer::LogTimer;
 
 /// What a response costs beside its records.
 const RESPONSE_BYTES: u64 = 1 << 10;
+/// Between two full turns. A commit takes several steps, and would otherwise wait for a turn before each.
+const PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Deferred {
@@ -35,7 +38,7 @@ impl LogServer {
             self.pulls.deferred.charge(0);
         }
         if self.pulls.deferred.len() > 0 {
-            cx.arm(LogTimer::Deferred.key(), cx.now);
+            cx.arm(LogTimer::Deferred.key(), cx.now.plus(PAUSE));
         }
     }
 }
