@@ -16,13 +16,20 @@ RETRYABLE_STATES = ("40001", "57P03")
 
 
 class Frontend(Server):
-    def __init__(self, context: Context, cluster: Millrace, *options: Argument, profile: str = "dev") -> None:
+    def __init__(
+        self,
+        context: Context,
+        cluster: Millrace,
+        *options: Argument,
+        profile: str = "dev",
+        identity: tuple[Path, Path] | None = None,
+    ) -> None:
         self.cluster = cluster
         self.port = free_port()
         self.url = f"postgres://app@{HOST}:{self.port}/millrace"
         self.directory = context.subdirectory("sql")
         if "--users" not in options:
-            self.identity = cluster.authority.issue("app")
+            self.identity = identity or cluster.authority.issue("app")
             write_client(self.directory, cluster, self.identity)
             options += ("--dir", self.directory)
         program = binary(profile, "millrace-sql")

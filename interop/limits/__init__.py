@@ -1,0 +1,1 @@
+"""Requests at the limits of limits.md, for the check `limits`."""

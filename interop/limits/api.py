@@ -1,0 +1,52 @@
+"""The API's largest calls, and its most calls at once."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPResponse
+
+from interop.harness import HANG_SECONDS, Failure, expect
+from interop.millrace import Millrace
+
+
+def append_items(cluster: Millrace) -> None:
+    call(cluster, "append", {"appends": [{"stream": "events", "value": "x" * 190}] * 199_990})
+
+
+def delete_range(cluster: Millrace) -> None:
+    call(cluster, "transact", {"writes": [{"table": "rows", "prefix": "", "delete": True, "limit": 100_000}]})
+
+
+def read_tables(cluster: Millrace) -> None:
+    request = {"tables": ["keys"], "old_rows": True, "shard_count": 128}
+    with ThreadPoolExecutor(128) as pool:
+        list(
+            pool.map(
+                lambda index: call(cluster, "read-tables", {**request, "shard_index": index}), range(128)
+            )
+        )
+
+
+def stall_pulls(cluster: Millrace) -> None:
+    """One principal gets half of a node's pulls. Nobody reads their responses."""
+    call(cluster, "create-stream", {"name": "unread"})
+    with ExitStack() as connections:
+        for _ in range(512):
+            send(connections, cluster, "pull", {"streams": ["unread"], "follow": True})
+        for _ in range(20):
+            call(cluster, "append", {"appends": [{"stream": "unread", "value": "x" * 500_000}]})
+
+
+def call(cluster: Millrace, method: str, request: object) -> None:
+    with ExitStack() as connections:
+        last = send(connections, cluster, method, request).read().splitlines()[-1]
+        expect("error" not in json.loads(last), f"{method}: {last[:500]!r}")
+
+
+def send(connections: ExitStack, cluster: Millrace, method: str, request: object) -> HTTPResponse:
+    connection = connections.enter_context(closing(HTTPConnection(cluster.api[1], timeout=HANG_SECONDS)))
+    connection.request("POST", f"/v1/{method}", json.dumps(request), {"Content-Type": "application/json"})
+    response = connections.enter_context(connection.getresponse())
+    if response.status != 200:
+        raise Failure(f"{method}: {response.read().decode()}")
+    return response
