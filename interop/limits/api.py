@@ -14,7 +14,9 @@ def append_items(cluster: Millrace) -> None:
 
 
 def delete_range(cluster: Millrace) -> None:
-    call(cluster, "transact", {"writes": [{"table": "rows", "prefix": "", "delete": True, "limit": 100_000}]})
+    # The longest keys come before it, and would not fit the transaction.
+    write = {"table": "rows", "begin": "00000001", "delete": True, "limit": 100_000}
+    call(cluster, "transact", {"writes": [write]})
 
 
 def read_tables(cluster: Millrace) -> None:

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::message::Pull;
-use common::{Cx, Endpoint, Mark, Peer, RequestId};
+use common::{Cx, Endpoint, Mark, Peer, RequestId, Time};
 
 use super::is_urgent;
 use crate::role::LogServer;
@@ -15,8 +15,10 @@ use crate::timer::LogTimer;
 
 /// What a response costs beside its records.
 const RESPONSE_BYTES: u64 = 1 << 10;
-/// Between two full turns. A commit takes several steps, and would otherwise wait for a turn before each.
-const PAUSE: Duration = Duration::from_millis(2);
+/// A full turn is followed by a pause of this part of its time. A commit takes several steps, and would
+/// otherwise wait for a turn before each.
+const PAUSE_DIVISOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::role) struct Deferred {
@@ -27,10 +29,16 @@ pub(in crate::role) struct Deferred {
     arrivals: BTreeMap<(Endpoint, RequestId), u64>,
     next_arrival: u64,
     last_served: Option<Endpoint>,
+    /// Of a full turn, until the next step shows how long it took.
+    turn_began: Option<Time>,
 }
 
 impl LogServer {
     pub(in crate::role) fn handle_deferred_timer(&mut self, cx: &mut Cx<'_>) {
+        if let Some(began) = self.pulls.deferred.turn_began.take() {
+            let pause = (cx.now.since(began) / PAUSE_DIVISOR).min(PAUSE_MAX);
+            return cx.arm(LogTimer::Deferred.key(), cx.now.plus(pause));
+        }
         self.pulls.deferred.spent_bytes = 0;
         while !self.pulls.deferred.is_spent(cx) {
             let Some((from, pull)) = self.pulls.deferred.take_next() else { return };
@@ -38,7 +46,8 @@ impl LogServer {
             self.pulls.deferred.charge(0);
         }
         if self.pulls.deferred.len() > 0 {
-            cx.arm(LogTimer::Deferred.key(), cx.now.plus(PAUSE));
+            self.pulls.deferred.turn_began = Some(cx.now);
+            cx.arm(LogTimer::Deferred.key(), cx.now);
         }
     }
 }

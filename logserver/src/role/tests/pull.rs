@@ -571,7 +571,8 @@ fn clients_take_turns_once_a_turn_has_sent_its_share_from_the_tail() {
     assert!(step(pull(101, 5, 1)).is_empty());
     assert!(step(pull(102, 6, 1)).is_empty());
     step(Event::PeerDown(endpoint(102, Role::Client).peer()));
-    for turn in [&[2][..], &[5], &[4], &[]] {
+    // A pause follows each turn that leaves a pull.
+    for turn in [&[2][..], &[], &[5], &[], &[4], &[]] {
         assert_eq!(step(Event::Timer(crate::timer::LogTimer::Deferred.key())), turn);
     }
 }
