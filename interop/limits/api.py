@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPResponse
 
-from interop.harness import HANG_SECONDS, Failure, expect
+from interop.harness import HANG_SECONDS, Failure, expect, wait_until
 from interop.millrace import Millrace
 
 
@@ -20,13 +20,12 @@ def delete_range(cluster: Millrace) -> None:
 
 
 def read_tables(cluster: Millrace) -> None:
-    request = {"tables": ["keys"], "old_rows": True, "shard_count": 128}
+    def read(index: int) -> None:
+        request = {"tables": ["keys"], "old_rows": True, "shard_index": index, "shard_count": 128}
+        wait_until("a table reader", lambda: try_call(cluster, "read-tables", request), 1, 5 * HANG_SECONDS)
+
     with ThreadPoolExecutor(128) as pool:
-        list(
-            pool.map(
-                lambda index: call(cluster, "read-tables", {**request, "shard_index": index}), range(128)
-            )
-        )
+        list(pool.map(read, range(128)))
 
 
 def stall_pulls(cluster: Millrace) -> None:
@@ -37,6 +36,16 @@ def stall_pulls(cluster: Millrace) -> None:
             send(connections, cluster, "pull", {"streams": ["unread"], "follow": True})
         for _ in range(20):
             call(cluster, "append", {"appends": [{"stream": "unread", "value": "x" * 500_000}]})
+
+
+def try_call(cluster: Millrace, method: str, request: object) -> bool:
+    try:
+        call(cluster, method, request)
+    except Failure as error:
+        if "overloaded" not in str(error):
+            raise
+        return False
+    return True
 
 
 def call(cluster: Millrace, method: str, request: object) -> None:

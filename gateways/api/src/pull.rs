@@ -300,11 +300,8 @@ impl Pull {
     /// A version that takes several responses stays in memory until its consumer has read them.
     fn hold(&mut self, mut records: Vec<Delivered>) -> Result<()> {
         records.shrink_to(2 * records.len());
-        let bytes_of = |Delivered { record, .. }: &Delivered| {
-            record.encoded_bytes() + size_of_val(&record.headers[..])
-        };
-        let bytes = records.capacity() * size_of::<Delivered>()
-            + records.iter().map(bytes_of).sum::<usize>();
+        let spare_bytes = (records.capacity() - records.len()) * size_of::<Delivered>();
+        let bytes = millrace_client::gateway::decoded_bytes(&records) + spare_bytes;
         self.records = records.into_iter();
         self.caller.reserve(if bytes > self.response_bytes_max() { bytes } else { 0 })
     }

@@ -107,13 +107,14 @@ impl Reading {
         Ok(Some(response))
     }
 
-    /// An event that takes several responses stays in memory until its consumer has read them.
+    /// An event that takes several responses stays in memory until its consumer has read them, and so does
+    /// the rest of its version.
     fn hold(&mut self, changes: Vec<RowChange>) -> Result<()> {
         let bytes_of = |RowChange { key, row, old_row, .. }: &RowChange| {
             size_of::<RowChange>()
                 + row.iter().chain(old_row).chain([key]).map(|of| of.len()).sum::<usize>()
         };
-        let bytes = changes.iter().map(bytes_of).sum::<usize>();
+        let bytes = self.reader.held_bytes() + changes.iter().map(bytes_of).sum::<usize>();
         self.changes = changes.into_iter();
         self.caller.reserve(if bytes > self.response_bytes_max() { bytes } else { 0 })
     }

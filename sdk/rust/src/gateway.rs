@@ -17,6 +17,7 @@ pub use common::internal::{
 };
 pub use common::schema::{Collation, row_id};
 
+pub use crate::consume::decoded_bytes;
 pub use crate::consume::topics::{incomplete_topic_warning, incomplete_topics};
 pub use crate::retry::{Combiner, DirectAttempt, Losses, RemoteAttempt, Reservation};
 pub use crate::schema::new_typed;

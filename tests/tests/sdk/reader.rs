@@ -486,6 +486,47 @@ fn a_temporary_cursor_expires_and_prevents_no_deletion() {
 }
 
 #[test]
+fn of_the_readers_in_a_large_version_of_a_snapshot_the_later_ones_are_refused() {
+    with_node(async |node, db| {
+        let (table, value) = (db.table("t").await.unwrap(), "x".repeat(100_000));
+        let write = db
+            .run(async |tx| (0..300).try_for_each(|key| tx.put(&table, key.to_string(), &*value)));
+        write.await.unwrap();
+        node.cli(&["stream", "compact", "t"]);
+        let mut limits = millrace_client::Limits::default();
+        limits.snapshot_bytes_max = 4 << 20;
+        let db = Database::on_client(node.client().await, limits).await.unwrap();
+        let table = db.find("t").await.unwrap();
+        let read = async || {
+            let mut pull = db.pull(&[&table], PullOptions::new()).await.unwrap();
+            pull.next_batch()
+                .await
+                .map(|batch| batch.unwrap().records.len())
+                .map_err(|error| error.code())
+        };
+        let both = <[_; 2]>::from(tokio::join!(read(), read()));
+        assert!(both.contains(&Ok(300)) && both.contains(&Err(Code::Overloaded)), "{both:?}");
+        assert_eq!(read().await, Ok(300));
+    });
+}
+
+#[test]
+fn a_reader_counts_its_version_until_it_has_returned_all_events() {
+    with_node(async |_, db| {
+        let (table, value) = (db.table("t").await.unwrap(), "x".repeat(100_000));
+        let mut reader = db.read_tables(&["t"], Options::new()).await.unwrap();
+        next_commit(&mut reader).await;
+        let write = db
+            .run(async |tx| (0..200).try_for_each(|key| tx.put(&table, key.to_string(), &*value)));
+        write.await.unwrap();
+        reader.next_event().await.unwrap();
+        assert!(reader.held_bytes() > 200 * value.len());
+        next_commit(&mut reader).await;
+        assert_eq!(reader.held_bytes(), 0);
+    });
+}
+
+#[test]
 fn a_reader_fails_if_its_file_outgrows_the_limit_and_frees_it() {
     with_node(async |node, db| {
         let (large, value) = (db.table("large").await.unwrap(), "x".repeat(500_000));

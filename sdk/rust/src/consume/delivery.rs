@@ -186,7 +186,7 @@ impl Delivery {
         let due = [annotated, reset, changed, self.end].into_iter().flatten().min();
         if let Some(version) = self.snapshots.next_version() {
             let mut batch = self.next_through(version.min(due.unwrap_or(version))).await?;
-            self.snapshots.fill(&mut batch).await?;
+            self.snapshots.fill(&self.cursors.db, &mut batch).await?;
             self.follower.typed.show_keys(&mut batch.records);
             batch.records.retain(|of| self.follower.selects(of, batch.commit_time));
             return Ok(batch);

@@ -19,6 +19,7 @@ mod reader;
 mod reset;
 mod rewind;
 mod service;
+mod snapshot_budget;
 mod snapshots;
 mod subscribe;
 mod subscription;
@@ -34,6 +35,7 @@ pub use reader::{
     RowChange, TableCheckpointer, TableEvent, TablePosition, TableReader, TableReaderOptions,
 };
 pub use service::Service;
+pub(crate) use snapshot_budget::SnapshotBudget;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
 
@@ -86,6 +88,15 @@ impl Batch {
             schemas: Vec::new(),
         }
     }
+}
+
+/// The memory that the records take.
+#[must_use]
+pub fn decoded_bytes(records: &[Delivered]) -> usize {
+    let bytes_of = |Delivered { record, .. }: &Delivered| {
+        record.encoded_bytes() + size_of_val(&record.headers[..])
+    };
+    size_of_val(records) + records.iter().map(bytes_of).sum::<usize>()
 }
 
 /// What the deletion of one of its streams does to a subscription.

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use client::RecordRun;
 use client::snapshot::Chunks;
 
-use super::Batch;
 use super::positions::Positions;
+use super::snapshot_budget::Charge;
+use super::{Batch, decoded_bytes};
 use crate::{Database, Delivered, Result, StreamId, Version};
 
 /// By the version of each one's next record.
@@ -38,13 +39,15 @@ impl Snapshots {
     }
 
     /// Moves the records of the batch's version into it.
-    pub(super) async fn fill(&mut self, batch: &mut Batch) -> Result<()> {
+    pub(super) async fn fill(&mut self, db: &Database, batch: &mut Batch) -> Result<()> {
+        let mut charge = Charge::new(db);
         while let Some(entry) = self.0.first_entry().filter(|entry| entry.key().0 == batch.version)
         {
             let mut rest = entry.remove();
             while let Some(run) = rest.pop_through(batch.version).await? {
                 let RecordRun { stream, position, commit_time, .. } = run;
                 batch.commit_time = commit_time;
+                let known_count = batch.records.len();
                 for record in run.records() {
                     let (offset, record) = record?;
                     batch.records.push(Delivered {
@@ -54,6 +57,7 @@ impl Snapshots {
                         record: record.share(&run.encoded),
                     });
                 }
+                charge.add(decoded_bytes(&batch.records[known_count..]))?;
             }
             self.insert(rest);
         }

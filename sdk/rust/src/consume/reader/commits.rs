@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use super::options::TableReaderOptions;
 use super::tables::Tables;
 use super::{TableEvent, TablePosition};
+use crate::consume::decoded_bytes;
 use crate::{Batch, Database, Result, Subscription, Version, lock};
 
 /// A reader that merges versions commits at least this often.
@@ -46,6 +47,8 @@ pub(super) struct Commits {
     pub(super) last: Version,
     /// A reader that stops has returned its last.
     pub(super) is_complete: bool,
+    /// Of the version whose events it is returning.
+    pub(super) held_bytes: usize,
 }
 
 impl Committer {
@@ -83,6 +86,9 @@ impl Committer {
             }
             if self.tables.is_busy() {
                 self.tables.advance().await?;
+                if !self.tables.is_busy() {
+                    lock(&self.commits).held_bytes = 0;
+                }
             } else if self.is_committing {
                 if self.tables.finish()? {
                     return Ok(Some(self.commit()));
@@ -140,6 +146,7 @@ impl Committer {
         self.position = batch.version;
         self.is_partial = batch.may_be_partial;
         self.is_unfinished = batch.is_unfinished;
+        lock(&self.commits).held_bytes = decoded_bytes(&batch.records);
         self.has_news |= self.tables.queue(batch).await?;
         Ok(())
     }

@@ -214,6 +214,13 @@ impl TableReader {
         lock(&self.checkpointer.commits).is_complete
     }
 
+    /// The memory of the version whose events it is returning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        lock(&self.checkpointer.commits).held_bytes
+    }
+
     /// A handle that checkpoints without borrowing the reader.
     #[must_use]
     pub fn checkpointer(&self) -> TableCheckpointer {
