@@ -32,6 +32,8 @@ struct Reading {
     /// The table and the unsent changes of the current event.
     table: Arc<str>,
     changes: std::vec::IntoIter<RowChange>,
+    /// Of the version that the caller has reserved.
+    version_bytes: usize,
     _counted: Readers,
 }
 
@@ -57,6 +59,7 @@ impl Gateway {
             cursor: cursor.unwrap_or_default(),
             table: Arc::default(),
             changes: Vec::new().into_iter(),
+            version_bytes: 0,
             _counted: counted,
         };
         let responses = stream::try_unfold(Box::new(reading), |mut reading| async move {
@@ -114,8 +117,15 @@ impl Reading {
             size_of::<RowChange>()
                 + row.iter().chain(old_row).chain([key]).map(|of| of.len()).sum::<usize>()
         };
-        let bytes = self.reader.held_bytes() + changes.iter().map(bytes_of).sum::<usize>();
+        let version_bytes = self.reader.held_bytes();
+        let bytes = version_bytes + changes.iter().map(bytes_of).sum::<usize>();
         self.changes = changes.into_iter();
+        // A version is admitted once, or the call could fail in the middle of it.
+        if core::mem::replace(&mut self.version_bytes, version_bytes) == version_bytes
+            && version_bytes > 0
+        {
+            return Ok(());
+        }
         self.caller.reserve(if bytes > self.response_bytes_max() { bytes } else { 0 })
     }
 

@@ -44,7 +44,7 @@ impl<T: Send + 'static> Workers<T> {
             return Ok(());
         }
         let detail = format!(
-            "large messages of {used} bytes wait for a worker; proxy_bytes_max allows {max}"
+            "large messages of {used} bytes wait for a worker; their share of proxy_bytes_max is {max}"
         );
         Err(Refusal::new(Code::Overloaded, detail))
     }

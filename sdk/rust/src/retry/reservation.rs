@@ -107,7 +107,9 @@ impl Reservation {
         if ranges.is_empty() {
             return Ok(None);
         }
-        let wanted = Ranges::from_ranges(ranges.iter().map(ConflictRange::borrowed));
+        let valid =
+            Vec::from_iter(ranges.iter().map(|of| of.within(db.0.knobs.key_bytes_max as usize)));
+        let wanted = Ranges::from_ranges(valid.iter().map(|of| of.borrowed()));
         let reservation = Self { session: db.0.session.clone(), id, ranges, grace_ms: 0 };
         let duration_ms = duration.as_millis().try_into().unwrap_or(u32::MAX);
         Ok(db.0.session.reserve(id, &wanted, duration_ms).await?.then_some(reservation))

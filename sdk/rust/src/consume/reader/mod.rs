@@ -113,8 +113,13 @@ impl Database {
             Vec::from_iter(BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned())));
         let deadline = self.deadline(self.0.limits.timeout);
         let mut tables = self.find_all(&names).await?;
+        // A compaction by hand trims at once, and may pass the latest version that it has found.
+        let mut may_repeat = options.starts_empty() && options.at.is_none();
         loop {
             let error = match Box::pin(self.open_reader(&names, &tables, options.clone())).await {
+                Err(error) if error.code() == Code::Trimmed && core::mem::take(&mut may_repeat) => {
+                    continue;
+                }
                 Err(error) if AFTER_DELETION.contains(&error.code()) => error,
                 opened => return opened,
             };

@@ -138,7 +138,7 @@ impl TableReaderOptions {
                 options.start(after.map_or(Start::Oldest, Start::After)).deliver_resets()
             }
             (_, Some(after), None) if after > Version::ZERO => options.start(Start::After(after)),
-            // The oldest records may be trimmed at any moment, but the rows of a version stay for a minute.
+            // The oldest records may be trimmed at any moment, but compaction leaves the newest snapshot.
             _ => options.start(Start::After(latest)).with_rows(),
         }
     }
