@@ -55,6 +55,8 @@ pub(super) struct Epochs {
     answered_lock: Option<(Epoch, Version)>,
     /// `None` while placement has never changed.
     share: Option<Share>,
+    /// The newest epoch that has asked this server to catch up.
+    pub(super) absent_in: Epoch,
 }
 
 /// An epoch that was recruited here.
@@ -509,7 +511,12 @@ impl Epochs {
 
     /// The state that stays valid when the log's content is discarded.
     pub(super) fn forget_log(self) -> Self {
-        Self { locked: self.locked, share: self.share, ..Self::default() }
+        Self {
+            locked: self.locked,
+            share: self.share,
+            absent_in: self.absent_in,
+            ..Self::default()
+        }
     }
 
     pub(super) const fn locked(&self) -> Epoch {

@@ -99,8 +99,9 @@ impl Epochs {
         }
     }
 
-    /// Whether a request of `epoch` assumes a placement that has been replaced.
+    /// Whether a request of `epoch` assumes a placement that has been replaced, or a log that this server may
+    /// have discarded since, to take other streams.
     pub(super) fn is_before_change(&self, epoch: Epoch) -> bool {
-        self.share().is_some_and(|share| epoch < share.changed_in)
+        epoch < self.absent_in || self.share().is_some_and(|share| epoch < share.changed_in)
     }
 }

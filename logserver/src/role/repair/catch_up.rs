@@ -83,6 +83,7 @@ impl LogServer {
             return refuse_role(cx, from, epoch, Code::WrongEpoch, detail);
         }
         self.learn_share(cx, plan);
+        self.epochs.absent_in = self.epochs.absent_in.max(epoch);
         if let Some(segment) =
             self.repairs.unreadable(&self.log).filter(|_| !self.log.is_stopping())
         {

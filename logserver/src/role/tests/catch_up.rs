@@ -507,6 +507,23 @@ fn a_whole_server_gives_its_share_and_no_more_than_is_committed_or_asked_for() {
 }
 
 #[test]
+fn a_server_that_has_caught_up_is_no_source_for_an_earlier_epoch() {
+    let mut rig = Rig::serving(7);
+    rig.push(1, push(0, 10, &[(17, 1, 5)]));
+    rig.push(1, push(10, 20, &[(17, 1, 5)]));
+    rig.settle();
+    let is_answered = |rig: &mut Rig, epoch| {
+        rig.send(whole(), epoch, copy_through(10));
+        rig.settle();
+        !rig.take_sent(|message| matches!(message, Message::Copied(_)).then_some(())).is_empty()
+    };
+    assert!(is_answered(&mut rig, 2));
+    catch_up_with_40(&mut rig, 60);
+    assert!(!is_answered(&mut rig, 2), "I18");
+    assert!(is_answered(&mut rig, 4));
+}
+
+#[test]
 fn scattered_small_blocks_fill_a_small_response() {
     let mut rig = Rig::serving(7);
     for version in 1..=12 {
