@@ -505,6 +505,9 @@ impl Run {
     /// Injects a fault, and schedules its end.
     fn strike(&mut self, fault: Fault) -> Struck {
         let struck = faults::strike(&mut self.world, &mut self.atlas, fault);
+        if let (Fault::DiskFull { .. }, Some(promises)) = (fault, self.services.promises.get()) {
+            promises.may_be_full.set(true);
+        }
         if let Struck::Then(at, later) = struck {
             self.at(at, Turn::Later(later));
         }

@@ -34,8 +34,7 @@ pub(super) fn retention_phases(
     settings.knobs.abandoned_expiry_ms = age_ms;
     settings.knobs.audit = rng.chance(1, 3).into();
     run.world.spawn_mut().knobs.audit = settings.knobs.audit;
-    let promises =
-        Promises { age_ms, may_be_full: run.config.rates.disk_full_ms > 0, ..Promises::default() };
+    let promises = Promises { age_ms, ..Promises::default() };
     run.services.settings.set(settings).expect("the run is new");
     run.services.promises.set(Rc::new(promises)).expect("the run is new");
     // A paused enforcer finishes its pass after another has taken over.

@@ -12,8 +12,8 @@ use crate::oracle::{Violation, demand};
 pub(crate) struct Promises {
     /// Every age limit and lease, and the expiry of abandoned consumers.
     pub(crate) age_ms: u64,
-    /// On a full disk, audit records are trimmed with the other streams.
-    pub(crate) may_be_full: bool,
+    /// Set by the first such fault. On a full disk, audit records are trimmed with the other streams.
+    pub(crate) may_be_full: Cell<bool>,
     /// No later than the current event.
     pub(crate) now: Cell<Moment>,
     pub(crate) streams: RefCell<BTreeMap<StreamId, Promise>>,
@@ -80,10 +80,10 @@ impl Promises {
             };
             demand!(
                 "I38.audit",
-                is_old(*began) || self.may_be_full,
+                is_old(*began) || self.may_be_full.get(),
                 "the audit of {version} is trimmed"
             );
-            return Ok((!self.may_be_full).then_some("retention.audit"));
+            return Ok((!self.may_be_full.get()).then_some("retention.audit"));
         }
         let Some(promise) = streams.get_mut(&stream) else { return Ok(None) };
         let last = promise.records.iter().rfind(|(_, (version, _))| *version <= through);
