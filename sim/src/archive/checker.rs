@@ -1,7 +1,9 @@
 //! A client that seeks and pulls old records during the run. At the end it reads everything through the
 //! cluster, from the archive, and from restores.
 
+use core::cell::RefCell;
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use archive::Reader;
@@ -41,8 +43,9 @@ impl Checker {
             }
             self.sample().await.unwrap_or_else(|error| self.archive.judge_pull(&error));
         }
+        let furthest = RefCell::default();
         let (version, states) = loop {
-            match self.pull_all().await {
+            match self.pull_all(&furthest).await {
                 Ok(all) => break all,
                 Err(error) => self.archive.judge_pull(&error),
             }
@@ -99,13 +102,24 @@ impl Checker {
         Ok(())
     }
 
-    async fn pull_all(&self) -> Result<(Version, Vec<StreamState>), Error> {
+    /// A repeated attempt counts as progress only beyond the `furthest` offsets of the earlier ones.
+    async fn pull_all(
+        &self,
+        furthest: &RefCell<BTreeMap<StreamId, Offset>>,
+    ) -> Result<(Version, Vec<StreamState>), Error> {
         let (version, states) = self.describe().await?;
         let pull = async |state: &StreamState| {
             let (streams, mut after) = ([state.stream], state.trimmed_through);
             let mut reader = self.reader(&streams, after).await?;
             while after < version {
-                after = self.take(&streams, &reader.next(version).await?).0;
+                let pulled = reader.next(version).await?;
+                after = self.take(&streams, &pulled).0;
+                let last = pulled.batches.iter().flat_map(|batch| &batch.blocks).last();
+                let known = furthest.borrow().get(&state.stream).copied();
+                if let Some(block) = last.filter(|of| Some(of.base_offset) > known) {
+                    furthest.borrow_mut().insert(state.stream, block.base_offset);
+                    self.archive.read_count.update(|count| count + 1);
+                }
             }
             Ok::<_, Error>(())
         };
