@@ -15,8 +15,8 @@ from interop.millrace import Millrace
 from interop.sql.frontend import Frontend
 
 BUDGET_BYTES = 1_000_000_000
-# Below the limit: the keep-alives of 7,000 clients on three nodes would take two cores.
-CONNECTIONS = ("--clients=2000", "--connections=2000", "--seconds=2")
+# QUIC is below the limit, because the keep-alives of more clients would take two cores.
+CONNECTIONS = {"tcp": 7000, "quic": 2500}
 POLICY = """
 [principals.anonymous]
 monitor = true
@@ -63,13 +63,15 @@ def check(context: Context) -> str:
     steps: dict[str, Callable[[], object]] = {
         **{name: partial(run, *python, text, *reach) for name, text in programs.items()},
         "COPY": partial(copy, frontend),
-        "connections": partial(cluster.cli, "bench", "append", *CONNECTIONS),
+        **{f"{over.upper()} connections": partial(connect, cluster, over) for over in CONNECTIONS},
         "API items": partial(api.append_items, cluster),
         "an API range delete": partial(api.delete_range, cluster),
         "API table readers": partial(api.read_tables, cluster),
         "unread API pulls": partial(api.stall_pulls, cluster),
         "a Kafka batch": partial(kafka.produce, cluster),
         "a Kafka transaction": partial(kafka.transact, cluster),
+        "a long Kafka transaction": partial(kafka.transact_in_bulk, cluster),
+        "a Kafka group": partial(kafka.join_group, cluster),
     }
     command = [*DIE_WITH_PARENT, *python, CONNECT + SMALL_COMMITS, *reach]
     small = context.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
@@ -94,6 +96,15 @@ def longest_pause_ms(small: subprocess.Popen[bytes]) -> float:
     small.stdin.write(b"\n")
     small.stdin.flush()
     return float(small.stdout.readline()) * 1000
+
+
+def connect(cluster: Millrace, transport: str) -> None:
+    """To the leader and a proxy alone, so that one host can run the clients beside the nodes."""
+    leader, count = cluster.leader(), CONNECTIONS[transport]
+    addresses = ",".join(f"{transport}://{cluster.native[node]}" for node in {leader, min(leader, 2)})
+    reach = (f"--connect={addresses}", "--no-discovery", "--tls-ca", cluster.authority.certificate)
+    load = (f"--clients={count}", f"--connections={count}", "--seconds=2")
+    run(cluster.binary, "bench", "append", *reach, *load, seconds=600)
 
 
 def copy(frontend: Frontend) -> None:

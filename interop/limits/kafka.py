@@ -1,12 +1,18 @@
-"""Kafka's largest batch, topic and transaction."""
+"""Kafka's largest batch, topic, transactions and group."""
+
+import os
+from contextlib import ExitStack
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
 from interop.harness import HANG_SECONDS, expect
 from interop.millrace import Millrace
+from interop.wire import Connection, succeeded
 
 PARTITIONS = {"wide-0": 4096, "wide-1": 4096, "wide-2": 1807}
+RECORD_BYTES = 900_000
+MEMBERS = 1000
 
 
 def produce(cluster: Millrace) -> None:
@@ -40,3 +46,53 @@ def transact(cluster: Millrace) -> None:
         message = consumer.poll(HANG_SECONDS)
         expect(message is not None and not message.error(), "a record of the transaction is missing")
     consumer.close()
+
+
+def transact_in_bulk(cluster: Millrace) -> None:
+    count = (3 << 30) // (RECORD_BYTES + 1000)
+    settings = {"bootstrap.servers": cluster.bootstrap}
+    admin = AdminClient(settings)
+    admin.create_topics([NewTopic("bulk", 1)])["bulk"].result()
+    producer = Producer({**settings, "transactional.id": "bulk", "transaction.timeout.ms": 900_000})
+    producer.init_transactions(HANG_SECONDS)
+    producer.begin_transaction()
+    value = os.urandom(RECORD_BYTES)
+    for number in range(count):
+        producer.produce("bulk", value)
+        if number % 100 == 0:
+            producer.flush(HANG_SECONDS)
+    producer.commit_transaction(900)
+    consumer = Consumer({**settings, "group.id": "bulk"})
+    consumer.assign([TopicPartition("bulk", 0, 0)])
+    for number in range(count):
+        message = consumer.poll(5 * HANG_SECONDS)
+        expect(message is not None and message.value() == value, f"record {number} is missing")
+    consumer.close()
+    admin.delete_topics(["bulk"])["bulk"].result()
+
+
+def join_group(cluster: Millrace) -> None:
+    """All members join with 8 MB of metadata, and get as much assigned."""
+    with ExitStack() as stack:
+        any_node = stack.enter_context(Connection(cluster.bootstrap))
+        found = succeeded(any_node.call("FindCoordinator", key="crowd"))
+        address = f"{found['host']}:{found['port']}"
+        connections = [stack.enter_context(Connection(address)) for _ in range(MEMBERS)]
+        group = {"group_id": "crowd", "protocol_type": "connect"}
+        join = group | {"session_timeout_ms": 300_000, "rebalance_timeout_ms": 300_000}
+        join["protocols"] = [{"name": "any", "metadata": bytes(8000)}]
+        ids = [of.call("JoinGroup", member_id="", **join)["member_id"] for of in connections]
+        members = dict(zip(ids, connections, strict=True))
+        for member, connection in members.items():
+            connection.send("JoinGroup", member_id=member, **join)
+        joined = [succeeded(connection.receive()) for connection in connections]
+        expect(max(len(of["members"]) for of in joined) == MEMBERS, "the leader lacks members")
+        assignments = {member: os.urandom(8000) for member in members}
+        listed = [{"member_id": member, "assignment": of} for member, of in assignments.items()]
+        for (member, connection), response in zip(members.items(), joined, strict=True):
+            own = listed if member == response["leader"] else []
+            sync = {"generation_id": response["generation_id"], "assignments": own}
+            connection.send("SyncGroup", group_id="crowd", member_id=member, **sync)
+        for member, connection in members.items():
+            assignment = succeeded(connection.receive())["assignment"]
+            expect(assignment == assignments[member], f"{member} has another assignment")

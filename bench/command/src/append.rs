@@ -14,7 +14,7 @@ use millrace_client::{Database, Limits, RunOptions, Table};
 use serde_json::json;
 
 use super::accounts::Costs;
-use super::{Latencies, LoadArgs, Target, close_clients, extend, open_clients, round};
+use super::{Latencies, LoadArgs, Target, close_clients, extend, round};
 use crate::streams::ensure_stream;
 
 /// One connection, and where it writes.
@@ -28,8 +28,7 @@ enum Writer {
 pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Output) -> Result<()> {
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
-        let connections = load.connections.clamp(1, *clients);
-        let handles = open_clients(&target.connect, connections).await?;
+        let handles = load.open(&target.connect, *clients).await?;
         let mut writers = Vec::new();
         for client in &handles {
             writers.push(Writer::open(client, load.table_keys).await?);
@@ -42,7 +41,7 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
         let mut json = latencies.json();
         let rest = json!({
             "clients": clients,
-            "connections": connections,
+            "connections": handles.len(),
             "records": records,
             "size": size,
             "seconds": seconds,

@@ -202,6 +202,9 @@ pub struct LoadArgs {
     /// Connections shared by the clients; at most one per client.
     #[arg(long, default_value_t = 4)]
     connections: usize,
+    /// Connects only to the given addresses, which must include the leader and the proxies.
+    #[arg(long)]
+    no_discovery: bool,
     /// Measured seconds per run.
     #[arg(long, visible_alias = "duration", default_value_t = 5)]
     seconds: u64,
@@ -211,6 +214,20 @@ pub struct LoadArgs {
     /// For append and batch: puts rows with so many random keys into a table, with an id for each commit.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     table_keys: Option<u64>,
+}
+
+impl LoadArgs {
+    /// The connections that `clients` share.
+    async fn open(&self, connect: &ConnectArgs, clients: usize) -> Result<Vec<Client>> {
+        let mut opened = Vec::new();
+        for _ in 0..self.connections.clamp(1, clients) {
+            opened.push(match self.no_discovery {
+                true => connect.open_named().await?,
+                false => connect.open().await?,
+            });
+        }
+        Ok(opened)
+    }
 }
 
 /// The node under measurement; one of our own ends with it.

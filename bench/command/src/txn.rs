@@ -12,7 +12,7 @@ use common::{Code, Prng, StreamId};
 use serde_json::json;
 use tokio::task::spawn_local;
 
-use super::{Latencies, LoadArgs, Target, close_clients, extend, open_clients};
+use super::{Latencies, LoadArgs, Target, close_clients, extend};
 use crate::streams::ensure_stream;
 use crate::txn_values::Tables;
 
@@ -31,8 +31,7 @@ pub(super) async fn run(
 ) -> Result<()> {
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
-        let connections = load.connections.clamp(1, *clients);
-        let handles = open_clients(&target.connect, connections).await?;
+        let handles = load.open(&target.connect, *clients).await?;
         let stream = ensure_stream(&handles[0], "bench/txn").await?;
         let tables = match value_bytes {
             Some(size) => Some(Rc::new(Tables::fill(&handles, keys, size).await?)),
@@ -57,7 +56,7 @@ pub(super) async fn run(
         let mut json = latencies.json();
         let rest = json!({
             "clients": clients,
-            "connections": connections,
+            "connections": handles.len(),
             "keys": keys,
             "value_bytes": value_bytes,
             "commits_per_s": (commits as f64 / load.seconds as f64).round(),

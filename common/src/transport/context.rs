@@ -2,7 +2,7 @@
 
 use core::panic::AssertUnwindSafe;
 use core::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use tokio::runtime::{self, Handle};
@@ -12,6 +12,7 @@ use super::close::CloseReason;
 use super::event::{Event, Inbound, Inspected};
 use super::frame::{self, Buffers};
 use super::tcp::registry::Connections;
+use super::threads::{NetworkThreads, Placement};
 use super::{ConnectionId, Lane, Options};
 
 /// What all connections of an endpoint share.
@@ -26,12 +27,14 @@ pub(super) struct Context {
     pub(super) tcp: Connections,
     /// With the endpoint's own runtime, which does not call it.
     pub(super) inspect: OnceCell<(Inspect, runtime::Id)>,
+    placement: Mutex<Arc<Placement>>,
     next_id: AtomicU64,
 }
 
 pub(super) type Inspect = Box<dyn Fn(ConnectionId, &[Bytes]) -> Inspected + Send + Sync>;
 
 impl Context {
+    /// To be called on the endpoint's runtime.
     pub(super) fn new(options: Options, events: mpsc::Sender<Event>) -> Self {
         Self {
             events,
@@ -41,9 +44,20 @@ impl Context {
             dials: Arc::new(Semaphore::new(options.connections_max)),
             tcp: Connections::new(),
             inspect: OnceCell::new(),
+            placement: Mutex::new(Arc::new(Placement::new(&NetworkThreads::default()))),
             next_id: AtomicU64::new(1),
             options,
         }
+    }
+
+    /// Applies to later connections.
+    pub(super) fn use_threads(&self, threads: &NetworkThreads) {
+        let placement = Arc::new(Placement::new(threads));
+        *self.placement.lock().unwrap_or_else(PoisonError::into_inner) = placement;
+    }
+
+    pub(super) fn placement(&self) -> Arc<Placement> {
+        Arc::clone(&self.placement.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn next_id(&self) -> ConnectionId {

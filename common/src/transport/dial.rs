@@ -145,7 +145,7 @@ impl Dial<'_> {
                 return Ok(Some(over_tcp(opened, slot)));
             }
         }
-        Ok(Some(Unstarted::Quic(quic::Unstarted::new(context, quinn, lanes, slot))))
+        Ok(Some(Unstarted::Quic(quic::Unstarted::new(context, quinn, lanes, vec![slot]))))
     }
 
     async fn connect_tcp(

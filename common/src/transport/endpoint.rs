@@ -28,7 +28,8 @@ use super::error::{BindError, ConnectFailure};
 use super::event::Event;
 use super::quic::{Streams, Unstarted, socket, tuning};
 use super::settings::{Accepting, Dialing};
-use super::tcp::{self, NetworkThreads};
+use super::tcp;
+use super::threads::NetworkThreads;
 use super::tls::{self, ClientTls, LoadedServerTls, ServerTls};
 use super::{LANES, Lane, Options, PROTOCOL_PROBE};
 
@@ -127,9 +128,9 @@ impl QuicEndpoint {
         Ok(())
     }
 
-    /// Runs later TCP connections on these threads. QUIC stays on the endpoint's own.
+    /// Runs later connections on these threads, except for the first few.
     pub fn use_threads(&self, threads: &NetworkThreads) {
-        self.context.tcp.use_threads(threads);
+        self.context.use_threads(threads);
     }
 
     /// Has the network threads call a function on their frames, for [`Inbound`](super::Inbound). Call it
@@ -196,6 +197,7 @@ impl QuicEndpoint {
     ) -> Result<(quinn::Connection, Streams), ConnectFailure> {
         let context = &*self.context;
         let config = self.dialing()?.config(&context.options, remote);
+        context.placement().note_dialed(remote);
         let connecting = self
             .quinn
             .connect_with(config, remote, &server_name)
@@ -227,7 +229,10 @@ async fn accept(quinn: Endpoint, accepting: watch::Receiver<Accepting>, context:
         let loopback = tuning::is_loopback(incoming.remote_address());
         let accepting = accepting.borrow();
         let config = if loopback { &accepting.loopback } else { &accepting.routed };
-        tokio::spawn(welcome(incoming, Arc::clone(config), Arc::clone(&context), slot));
+        let placement = context.placement();
+        let (thread, local_slot) = placement.of_quic(incoming.remote_address());
+        let slots = Vec::from_iter([slot].into_iter().chain(local_slot));
+        thread.runtime.spawn(welcome(incoming, Arc::clone(config), Arc::clone(&context), slots));
     }
 }
 
@@ -236,7 +241,7 @@ async fn welcome(
     incoming: Incoming,
     config: Arc<ServerConfig>,
     context: Arc<Context>,
-    slot: OwnedSemaphorePermit,
+    slots: Vec<OwnedSemaphorePermit>,
 ) {
     let remote = incoming.remote_address();
     let deadline = context.options.attempt_deadline;
@@ -260,7 +265,7 @@ async fn welcome(
     };
     match opening.await {
         Ok((quinn, streams)) => {
-            let unstarted = Unstarted::new(&context, quinn, streams, slot);
+            let unstarted = Unstarted::new(&context, quinn, streams, slots);
             let opened = Event::Opened(unstarted.connection());
             if context.events.send(opened).await.is_ok() {
                 unstarted.start(&context);
@@ -270,7 +275,7 @@ async fn welcome(
             // The owner is gone when this fails.
             let _ = context.events.send(Event::Refused { remote, reason }).await;
             // Only now: an owner that takes no events must not gather failed peers without bound.
-            drop(slot);
+            drop(slots);
         }
     }
 }

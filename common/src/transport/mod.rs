@@ -52,6 +52,7 @@ mod error;
 mod event;
 mod frame;
 mod quic;
+mod relay;
 #[cfg(test)]
 mod rig;
 mod settings;
@@ -59,6 +60,7 @@ mod stats;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod threads;
 pub mod tls;
 mod unstarted;
 
@@ -75,7 +77,7 @@ pub use endpoint::QuicEndpoint;
 pub use error::{BindError, ConnectError, ConnectFailure};
 pub use frame::FRAME_BYTES_MIN;
 pub use stats::{Drained, SendError, Stats};
-pub use tcp::NetworkThreads;
+pub use threads::NetworkThreads;
 
 /// The protocols that this build speaks, the best first. The number is the major version: peers
 /// without a common one do not talk.

@@ -74,7 +74,7 @@ pub(super) struct Unstarted {
     shared: Arc<Shared>,
     streams: Streams,
     queues: [mpsc::Receiver<Frame>; LANES],
-    slot: OwnedSemaphorePermit,
+    slots: Vec<OwnedSemaphorePermit>,
 }
 
 impl Unstarted {
@@ -82,7 +82,7 @@ impl Unstarted {
         context: &Context,
         quinn: quinn::Connection,
         streams: Streams,
-        slot: OwnedSemaphorePermit,
+        slots: Vec<OwnedSemaphorePermit>,
     ) -> Self {
         let channels = Lane::ALL.map(|_| mpsc::channel(context.options.queue_frames_max));
         let (senders, queues): (Vec<_>, Vec<_>) = channels.into_iter().unzip();
@@ -103,7 +103,7 @@ impl Unstarted {
             counters: Counters::default(),
         };
         let queues = queues.try_into().expect("one channel per lane");
-        Self { shared: Arc::new(shared), streams, queues, slot }
+        Self { shared: Arc::new(shared), streams, queues, slots }
     }
 
     pub(super) fn connection(&self) -> Connection {
@@ -119,7 +119,7 @@ impl Unstarted {
             readers.spawn(read_lane(lane, receive, shared, Arc::clone(context)));
         }
         let shared = self.shared;
-        tokio::spawn(supervise(readers, shared, Arc::clone(context), self.slot));
+        tokio::spawn(supervise(readers, shared, Arc::clone(context), self.slots));
     }
 }
 
@@ -245,7 +245,7 @@ async fn supervise(
     mut readers: JoinSet<()>,
     shared: Arc<Shared>,
     context: Arc<Context>,
-    slot: OwnedSemaphorePermit,
+    slots: Vec<OwnedSemaphorePermit>,
 ) {
     while readers.join_next().await.is_some() {}
     // A peer that drains closes right after. One that ended its lanes and stays is of no use.
@@ -261,5 +261,5 @@ async fn supervise(
     // Nobody is left to hear it when this fails.
     let _ = context.events.send(Event::Closed { connection: shared.id, reason }).await;
     // Only now: an owner that takes no events must not gather ended connections without bound.
-    drop(slot);
+    drop(slots);
 }

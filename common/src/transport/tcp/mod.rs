@@ -12,20 +12,15 @@
 //! | `chunk` | the bytes inside TLS |
 //! | `socket` | TLS on a non-blocking socket |
 //! | `queue` | the send queue, between threads (loom-tested) |
-//! | `threads` | network threads, and which one a connection runs on |
-//! | `relay` | wakes a network thread once for many responses |
 
 mod chunk;
 pub(super) mod link;
 mod open;
 mod queue;
 pub(super) mod registry;
-mod relay;
 mod socket;
 mod task;
 #[cfg(test)]
 mod tests;
-mod threads;
 
 pub(super) use self::open::{Opened, Unstarted, accept, connect, dial, listen};
-pub use self::threads::NetworkThreads;

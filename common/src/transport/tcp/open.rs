@@ -117,10 +117,13 @@ impl Unstarted {
         Connection::tcp(Arc::clone(&self.registration.link))
     }
 
-    pub(in crate::transport) fn start(self) {
+    pub(in crate::transport) fn start(mut self) {
         let Opened { stream, tls, idle, .. } = self.opened;
-        let placement = self.registration.context.tcp.placement();
-        let (thread, local_slot) = placement.first();
+        let placement = self.registration.context.placement();
+        let (thread, mut local_slot) = placement.first_of_tcp();
+        if placement.is_overflow() {
+            self.registration._slots.extend(local_slot.take());
+        }
         Task::new(self.registration, local_slot, idle).spawn(thread, Ok(stream), tls);
     }
 }
@@ -159,7 +162,7 @@ pub(in crate::transport) async fn accept(
         };
         let acceptor = TlsAcceptor::from(Arc::clone(&accepting.borrow().tcp));
         let admit = admit(stream, remote, acceptor, Arc::clone(&context), vec![socket_slot, slot]);
-        context.tcp.placement().handshake(number).spawn(admit);
+        context.placement().handshake(number).spawn(admit);
     }
 }
 

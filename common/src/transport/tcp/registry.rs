@@ -2,12 +2,11 @@
 
 use core::sync::atomic::AtomicBool;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use super::link::{Ending, Link};
-use super::threads::{NetworkThreads, Placement};
 use crate::transport::{CloseCode, ConnectionId};
 
 /// An endpoint's TCP connections.
@@ -15,26 +14,17 @@ pub(in crate::transport) struct Connections {
     links: watch::Sender<BTreeMap<ConnectionId, Arc<Link>>>,
     /// Set once the endpoint is closed.
     ending: watch::Sender<Option<Ending>>,
-    placement: Mutex<Arc<Placement>>,
     /// Whether the endpoint's thread is busy. Only a hint, which orders nothing.
     pub(in crate::transport) is_busy: AtomicBool,
 }
 
 impl Connections {
-    /// To be called on the endpoint's runtime.
     pub(in crate::transport) fn new() -> Self {
         Self {
             links: watch::Sender::default(),
             ending: watch::Sender::new(None),
             is_busy: AtomicBool::new(false),
-            placement: Mutex::new(Arc::new(Placement::new(&NetworkThreads::default()))),
         }
-    }
-
-    /// Applies to later connections.
-    pub(in crate::transport) fn use_threads(&self, threads: &NetworkThreads) {
-        let placement = Arc::new(Placement::new(threads));
-        *self.placement.lock().unwrap_or_else(PoisonError::into_inner) = placement;
     }
 
     /// Closes every connection, and each one whose handshake ends later.
@@ -54,10 +44,6 @@ impl Connections {
 
     pub(super) async fn closed(&self) {
         let _ = self.ending.subscribe().wait_for(Option::is_some).await;
-    }
-
-    pub(super) fn placement(&self) -> Arc<Placement> {
-        Arc::clone(&self.placement.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Inserts before it checks, and `close` sets before it looks: one of the two closes the link.

@@ -31,10 +31,10 @@ use super::super::{CloseCode, CloseReason, Drained, LANES, Lane};
 use super::chunk::{self, Control, Decoder, Stop};
 use super::link::{Ending, Link, Queued};
 use super::queue::State;
-use super::relay::{self, Relay};
 use super::socket::TlsSocket;
-use super::threads::Thread;
 use crate::transport::event::Event;
+use crate::transport::relay::{self, Relay};
+use crate::transport::threads::Thread;
 
 /// Bytes read before other tasks get their turn.
 const TURN_READ_BYTES: usize = 256 << 10;
@@ -118,7 +118,7 @@ impl Task {
         let (ending, drained) = loop {
             match poll_fn(|cx| self.poll_turn(cx, &on_push, &mut socket, timer.as_mut())).await {
                 Turn::Bulk if self.local_slot.take().is_some() => {
-                    let thread = self.registration.context.tcp.placement().busy().clone();
+                    let thread = self.registration.context.placement().busy().clone();
                     return self.spawn(&thread, socket.stream.into_std(), socket.tls);
                 }
                 Turn::Bulk => yield_now().await,
@@ -358,7 +358,7 @@ impl Drop for Registration {
         if std::thread::panicking() {
             let (events, connection) = (self.context.events.clone(), self.link.id);
             let report = async move { events.send(Event::Closed { connection, reason }).await };
-            self.context.tcp.placement().busy().runtime.spawn(report);
+            self.context.placement().busy().runtime.spawn(report);
         }
     }
 }

@@ -16,6 +16,7 @@ use super::super::tls::{self, ClientTls, LoadedClientTls, LoadedServerTls, Serve
 use super::super::*;
 use super::chunk::Control;
 use crate::message::{CommitKind, CommitRequest};
+use crate::transport::threads::{FIXED_CONNECTIONS_MAX, LOCAL_CONNECTIONS_MAX};
 use crate::wire::{self, Envelope, Frame};
 use crate::{Epoch, Incarnation, KeyRange, NodeId, Peer, RequestId, Role};
 
@@ -123,7 +124,7 @@ async fn network_threads_send_while_the_owners_thread_is_blocked() {
     let threads = NetworkThreads::start(1).unwrap();
     server.endpoint.use_threads(&threads);
     let mut accepted = Vec::new();
-    for _ in 0..=super::threads::LOCAL_CONNECTIONS_MAX {
+    for _ in 0..=LOCAL_CONNECTIONS_MAX {
         let (_, connection) = connect(&mut client, &mut server).await;
         // It is announced before it gets its thread, and could otherwise take another one's slot.
         connection.try_send(Lane::Commit, frame(64, 0)).unwrap();
@@ -142,6 +143,40 @@ async fn network_threads_send_while_the_owners_thread_is_blocked() {
         std::thread::yield_now();
     }
     assert_eq!(local.queued_bytes(Lane::Commit), 64, "one of the first stays on this thread");
+}
+
+#[tokio::test]
+async fn only_a_crowd_of_clients_overflows_to_another_thread() {
+    /// Whether a new connection's frames arrive on another thread.
+    async fn overflows(client: &mut Side, over: Transport, server: &mut Side) -> bool {
+        let connection = dial(client, over, server.address()).await.unwrap();
+        server.opened().await;
+        connection.try_send(Lane::Commit, frame(300 << 10, 0)).unwrap();
+        let Event::Frames(mut inbound) = server.next().await else { panic!("no frame") };
+        inbound.take_inspected::<()>().is_some()
+    }
+
+    let certificates = Certificates::new();
+    let node = || {
+        let (tls, dialing) = (certificates.server(), certificates.client());
+        let any_port = "127.0.0.1:0".parse().unwrap();
+        let (endpoint, events) =
+            QuicEndpoint::server(any_port, &tls, Some(&dialing), patient()).unwrap();
+        endpoint.listen_tcp(usize::MAX).ok().map(|()| Side { endpoint, events })
+    };
+    let [mut server, mut other] = [(); 2].map(|()| (0..100).find_map(|_| node()).unwrap());
+    let threads = NetworkThreads::overflow().unwrap();
+    server.endpoint.use_threads(&threads);
+    server.endpoint.inspect_on_threads(|_, _| ());
+    let mut client = Side::client(&certificates, patient());
+    let transports = [Transport::Tcp, Transport::Quic];
+    for number in 0..FIXED_CONNECTIONS_MAX + 2 {
+        let overflows = overflows(&mut client, transports[number % 2], &mut server).await;
+        assert_eq!(overflows, number >= FIXED_CONNECTIONS_MAX, "connection {number}");
+    }
+    server.connect(&other).await;
+    other.opened().await;
+    assert!(!overflows(&mut other, Transport::Quic, &mut server).await, "it is a node's");
 }
 
 #[tokio::test]

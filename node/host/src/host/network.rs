@@ -89,7 +89,10 @@ impl NetworkOptions {
 
     fn start_threads(&self, endpoint: &QuicEndpoint) -> std::io::Result<NetworkThreads> {
         let default = spare_cores().min(DEFAULT_THREADS_MAX);
-        let threads = NetworkThreads::start(self.threads.unwrap_or(default))?;
+        let threads = match self.threads.unwrap_or(default) {
+            0 => NetworkThreads::overflow()?,
+            count => NetworkThreads::start(count)?,
+        };
         endpoint.use_threads(&threads);
         Ok(threads)
     }

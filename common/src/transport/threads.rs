@@ -1,11 +1,14 @@
 //! Network threads: they run handshakes, encryption and socket calls beside the endpoint's own thread.
 //!
 //! Each hop between threads adds a wake-up to a request. So the first few connections stay on the endpoint's
-//! thread, unless they carry bulk data or that thread is busy.
+//! thread; over TCP only until they carry bulk data or that thread is busy. A runtime runs its ready tasks in
+//! turn, so thousands of connections on that thread would delay the heartbeats between nodes.
 
+use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use tokio::runtime::{Builder, Handle};
@@ -13,14 +16,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::relay::Relay;
 
-/// Connections that stay on the endpoint's thread although there are network threads.
+/// TCP connections that start on the endpoint's thread although there are network threads.
 pub(super) const LOCAL_CONNECTIONS_MAX: usize = 16;
+/// Connections that stay on it for good: those over QUIC, and all beside an overflow thread.
+pub(super) const FIXED_CONNECTIONS_MAX: usize = 256;
+/// The addresses that an endpoint remembers having dialed. Beyond that, it starts anew.
+const DIALED_ADDRESSES_MAX: usize = 1024;
 
-/// Threads for an endpoint's TCP connections. Dropping this ends them and their connections, so close the
+/// Threads for an endpoint's connections. Dropping this ends them and their connections, so close the
 /// endpoint first.
 #[derive(Debug, Default)]
 pub struct NetworkThreads {
     threads: Vec<(Handle, oneshot::Sender<()>, JoinHandle<()>)>,
+    is_overflow: bool,
 }
 
 impl NetworkThreads {
@@ -47,10 +55,21 @@ impl NetworkThreads {
         Ok(started)
     }
 
+    /// For a host without a spare core: one thread that takes only the connections beyond a few hundred.
+    ///
+    /// # Errors
+    /// As [`NetworkThreads::start`].
+    #[doc(hidden)]
+    pub fn overflow() -> io::Result<Self> {
+        let mut started = Self::start(1)?;
+        started.is_overflow = true;
+        Ok(started)
+    }
+
     /// How many there are.
     #[must_use]
     pub const fn count(&self) -> usize {
-        self.threads.len()
+        if self.is_overflow { 0 } else { self.threads.len() }
     }
 }
 
@@ -69,7 +88,11 @@ pub(super) struct Placement {
     own: Thread,
     network: Vec<Thread>,
     next: AtomicUsize,
+    is_overflow: bool,
     local_slots: Arc<Semaphore>,
+    fixed_slots: Arc<Semaphore>,
+    /// Over QUIC, a node's connections come from the address that it listens on.
+    dialed: Mutex<BTreeSet<SocketAddr>>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,16 +113,37 @@ impl Placement {
             own: Thread { runtime: Handle::current(), relay: None },
             network: network.collect(),
             next: AtomicUsize::new(0),
+            is_overflow: threads.is_overflow,
             local_slots: Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX)),
+            fixed_slots: Arc::new(Semaphore::new(FIXED_CONNECTIONS_MAX)),
+            dialed: Mutex::default(),
         }
     }
 
-    /// Where a new connection runs. One with a slot moves to [`Placement::busy`] when it carries bulk data.
-    pub(super) fn first(&self) -> (&Thread, Option<OwnedSemaphorePermit>) {
-        match Arc::clone(&self.local_slots).try_acquire_owned() {
-            Ok(slot) if !self.network.is_empty() => (&self.own, Some(slot)),
-            _ => (self.busy(), None),
+    /// Where a new TCP connection runs. One with a slot moves to [`Placement::busy`] when it carries bulk
+    /// data, unless that is an overflow thread.
+    pub(super) fn first_of_tcp(&self) -> (&Thread, Option<OwnedSemaphorePermit>) {
+        self.within(if self.is_overflow { &self.fixed_slots } else { &self.local_slots })
+    }
+
+    /// Where an accepted QUIC connection runs. Another node's stays, however many clients there are.
+    pub(super) fn of_quic(&self, remote: SocketAddr) -> (&Thread, Option<OwnedSemaphorePermit>) {
+        if self.dialed().contains(&canonical(remote)) {
+            return (&self.own, None);
         }
+        self.within(&self.fixed_slots)
+    }
+
+    pub(super) fn note_dialed(&self, remote: SocketAddr) {
+        let mut dialed = self.dialed();
+        if dialed.len() == DIALED_ADDRESSES_MAX {
+            dialed.clear();
+        }
+        dialed.insert(canonical(remote));
+    }
+
+    pub(super) const fn is_overflow(&self) -> bool {
+        self.is_overflow
     }
 
     /// The next network thread, or the endpoint's own if there is none.
@@ -115,4 +159,20 @@ impl Placement {
             .map_or(&self.own, |index| &self.network[index])
             .runtime
     }
+
+    fn within(&self, slots: &Arc<Semaphore>) -> (&Thread, Option<OwnedSemaphorePermit>) {
+        match Arc::clone(slots).try_acquire_owned() {
+            Ok(slot) if !self.network.is_empty() => (&self.own, Some(slot)),
+            _ => (self.busy(), None),
+        }
+    }
+
+    fn dialed(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
+        self.dialed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A socket for both families reports IPv4 addresses as IPv6.
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
