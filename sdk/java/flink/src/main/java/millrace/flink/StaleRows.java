@@ -122,6 +122,9 @@ final class StaleRows {
             return;
         }
         keepRows(node, node::transformation);
+        if (node.kind().startsWith("PythonGroup")) {
+            PythonKeys.install(node.transformation());
+        }
         if (node.passesRows()) {
             node.inputs().forEach(input -> visit(input, needed));
             return;
