@@ -75,6 +75,8 @@ pub use view::{View, ViewLoader};
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
+    #[cfg(feature = "face")]
+    pub use crate::async_client::ready::run_ready_tasks;
     pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::{cursors_in_deleted_tables, last_cursors_catalog};
@@ -82,6 +84,7 @@ pub mod internal {
         CursorMove, DeletedEnd, LatestSalvage, Rollback, check_pull_start, ends_of_deleted,
     };
     pub use crate::session::catalog::state::Precondition;
+    pub use crate::session::commit::batch::MEMBER_BYTES_MAX;
     pub use crate::session::input::Input as SessionInput;
     pub use crate::session::request::is_not_served;
     pub use crate::session::results::Response;

@@ -15,12 +15,14 @@ use common::{
     WallTime,
 };
 use futures_util::StreamExt;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::ConnectOptions;
 use super::links::{Heard, Links};
+use super::ready::run_ready_tasks;
 use crate::handle::{Job, Jobs, Responder};
 use crate::session::{CallId, Input, Session};
 
@@ -126,6 +128,8 @@ impl Driver {
         let given_up = sleep(patience);
         let sleeping = sleep(patience);
         tokio::pin!(given_up, sleeping);
+        let runs_woken_task_next =
+            Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
         loop {
             let now = Instant::now();
             let dial_at = self.links.dial(endpoint, now);
@@ -145,6 +149,10 @@ impl Driver {
                 }
                 _ = inputs.close_request.recv(), if !self.is_closing => self.is_closing = true,
                 Some(job) = inputs.jobs.next() => {
+                    // The other callers have not had their turn then, and no job would share a request.
+                    if runs_woken_task_next && !self.calls.is_empty() {
+                        run_ready_tasks().await;
+                    }
                     self.read_clocks();
                     self.session.begin_burst();
                     let more = core::iter::from_fn(|| inputs.jobs.try_recv().ok());

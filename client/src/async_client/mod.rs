@@ -24,6 +24,7 @@ mod driver;
 mod links;
 mod live_view;
 mod pull;
+pub(crate) mod ready;
 mod released;
 mod retention;
 #[cfg(test)]

@@ -42,7 +42,7 @@
 //! the same address, and the older proxy may have accepted the original. The session therefore treats both as
 //! an unknown outcome.
 
-mod batch;
+pub(crate) mod batch;
 pub(super) mod batch_limit;
 mod find;
 pub(super) mod give_up;

@@ -45,7 +45,7 @@ mod call_start;
 pub(crate) mod caller;
 pub(crate) mod catalog;
 mod cluster;
-mod commit;
+pub(crate) mod commit;
 mod completion;
 mod deletion;
 mod ids;

@@ -23,7 +23,7 @@ use crate::transaction::{IdChoice, Sealed};
 
 const BATCH_BYTES_MAX: u64 = 64 << 10;
 /// A batch copies its records, so larger transactions go alone.
-const MEMBER_BYTES_MAX: u64 = 4 << 10;
+pub const MEMBER_BYTES_MAX: u64 = 4 << 10;
 /// A batch has the deadline of its first call, so the others must not be much later.
 const START_SPREAD_MAX: Duration = Duration::from_millis(100);
 

@@ -22,9 +22,9 @@ mod released_readers;
 mod tests;
 
 use std::path::PathBuf;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use client::internal::run_ready_tasks;
 use common::archive::Response;
 use common::catalog::Catalog;
 use common::internal::Feature;
@@ -548,19 +548,6 @@ impl Shell {
             Action::Mark(mark) => tracing::trace!(mark = mark.name()),
         }
     }
-}
-
-/// Unlike `yield_now`, it makes no system call if the loop is a task of its own.
-async fn run_ready_tasks() {
-    let mut has_yielded = false;
-    std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// The register's next answer; never, where there is no register.
