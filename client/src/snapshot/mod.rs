@@ -23,6 +23,7 @@ pub(crate) mod partitions;
 mod progress;
 mod selection;
 pub(crate) mod space;
+mod survey;
 pub(crate) mod table_reader;
 mod tables;
 pub(crate) mod tombstones;

@@ -10,6 +10,7 @@ use common::{Code, Offset, StreamId, Version};
 
 use super::history::History;
 use super::space::{FreeSpace, LogSpace, input_bytes, output_bytes_max};
+use super::survey::{GARBAGE_DIVISOR, Survey, Verdict};
 use super::{Compaction, Snapshot, bytes_from, compact};
 use crate::Error;
 use crate::handle::SessionHandle;
@@ -29,6 +30,8 @@ const LAG_FACTOR_MAX: u64 = 24;
 const BUSY_BYTES_MIN: u64 = 4 << 20;
 /// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
 const BUSY_FACTOR: u64 = 8;
+/// Up to so many times `dirty_bytes_min`, a snapshot is cheap enough to write without a survey.
+const UNSURVEYED_FACTOR: u64 = 16;
 
 /// One pass over all tables.
 pub(super) struct Pass<'a> {
@@ -45,6 +48,11 @@ pub(super) struct Progress {
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
     history: History,
+    survey: Survey,
+    /// Whether that snapshot has freed much, so that the next needs no survey.
+    has_freed: bool,
+    /// The survey has found too little garbage for a snapshot before so many bytes follow the last.
+    postponed_bytes: u64,
     /// The table's last version when it was first seen to have records after that snapshot.
     dirty_since: Version,
     /// A snapshot below this version is too old.
@@ -104,9 +112,10 @@ impl Progress {
                 && may_begin
                 && (last.end_offset < state.next_offset || self.drops_tombstones(pass))
         } else {
-            self.is_due(pass, state)
+            self.is_overdue(state)
+                || (self.has_grown(pass, state) && self.would_free_space(pass, state).await)
         };
-        let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, last);
+        let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, &self.snapshot);
         if is_wanted {
             let drops_tombstones = self.drops_tombstones(pass);
             let attempt =
@@ -197,6 +206,12 @@ impl Progress {
 
     fn note_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot != self.snapshot {
+            let taken_count = snapshot.end_offset.0.saturating_sub(self.snapshot.end_offset.0);
+            let added_count = snapshot.record_count.saturating_sub(self.snapshot.record_count);
+            self.has_freed = self.snapshot.record_count > 0
+                && added_count < taken_count - taken_count / GARBAGE_DIVISOR;
+            self.survey = Survey::default();
+            self.postponed_bytes = 0;
             self.snapshot = snapshot;
             self.running = None;
             self.refused = None;
@@ -204,12 +219,41 @@ impl Progress {
     }
 
     fn is_due(&self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        self.has_grown(pass, state) || self.is_overdue(state)
+    }
+
+    fn has_grown(&self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        let dirty_bytes_max = dirty_bytes_max(&self.snapshot, pass.settings.trim_through);
+        bytes_from(state, self.snapshot.end_offset)
+            > pass.dirty_bytes_min.max(dirty_bytes_max).max(self.postponed_bytes)
+    }
+
+    fn is_overdue(&self, state: &StreamState) -> bool {
         let last = &self.snapshot;
-        let dirty_bytes_max = dirty_bytes_max(last, pass.settings.trim_through);
-        bytes_from(state, last.end_offset) > pass.dirty_bytes_min.max(dirty_bytes_max)
-            || (last.through < self.overdue
-                && last.end_offset < state.next_offset
-                && !self.history.is_held)
+        last.through < self.overdue && last.end_offset < state.next_offset && !self.history.is_held
+    }
+
+    async fn would_free_space(&mut self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        let input_bytes = input_bytes(state, &self.snapshot);
+        let is_small = input_bytes <= pass.dirty_bytes_min.saturating_mul(UNSURVEYED_FACTOR);
+        if is_small || self.has_freed || self.running.is_some() {
+            return true;
+        }
+        let step =
+            self.survey.step(pass.handle, (state.stream, &self.snapshot), state.last_version);
+        match step.await {
+            // The compaction reports an error that lasts.
+            Ok(Verdict::Garbage) | Err(_) => {
+                self.survey = Survey::default();
+                return true;
+            }
+            Ok(Verdict::Unfinished) => {}
+            Ok(Verdict::MostlyRows) => {
+                self.postponed_bytes =
+                    bytes_from(state, self.snapshot.end_offset) + input_bytes / GARBAGE_DIVISOR;
+            }
+        }
+        false
     }
 
     /// Until its snapshot is known, a trimmed table may have any size.

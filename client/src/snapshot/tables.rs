@@ -1,8 +1,8 @@
 //! Keeps tables compacted. One node runs this; a second one at the same time only wastes work.
 //!
 //! A table gets a new snapshot once the records after the last one are as large as it is, so opening it reads
-//! about twice its live data, unless it is large and busy. The trim follows later, so that readers near the
-//! end need not reload.
+//! about twice its live data, unless it is large and busy. A large table gets none while that would free
+//! little. The trim follows later, so that readers near the end need not reload.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

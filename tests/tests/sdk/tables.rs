@@ -6,7 +6,7 @@ use client::RecordRun;
 use client::snapshot::{self, Snapshot, TableCompactor};
 use common::ages::VersionAges;
 use common::record::{Op, decode_records};
-use millrace_client::{Offset, Retention};
+use millrace_client::{Offset, Retention, Transaction};
 
 use super::*;
 
@@ -119,6 +119,30 @@ fn the_command_line_reads_and_writes_rows() {
         assert_eq!(cli("scan t --prefix b", 0).stdout, "b = 2\nbb = \\x1b\\xff\n");
         assert_eq!(cli("scan t --to bb --reverse --limit 1", 0).stdout, "b = 2\n");
         assert_eq!(cli("get t bb -o json", 0).one_json()["value_base64"], "G/8=");
+    });
+}
+
+#[test]
+fn a_large_table_gets_a_snapshot_only_if_that_frees_space() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        let write = async |keys: std::ops::Range<u32>| {
+            let put = |tx: &Transaction, key: u32| tx.put(&table, key.to_string(), [7; 1000]);
+            db.run(async |tx| keys.clone().try_for_each(|key| put(&tx, key))).await.unwrap();
+        };
+        let (mut compactor, ages) = (TableCompactor::default(), VersionAges::default());
+        let mut snapshot_rows = async || {
+            // The node's own compaction may win.
+            drop(compactor.pass(client.handle(), &ages).await.unwrap());
+            let snapshot = Snapshot::latest(client.handle(), table.stream().id()).await.unwrap();
+            snapshot.map(|snapshot| snapshot.record_count)
+        };
+        for keys in [0..5000, 5000..10_000, 0..1000] {
+            write(keys).await;
+            assert_eq!(snapshot_rows().await, None);
+        }
+        write(0..5000).await;
+        while snapshot_rows().await != Some(10_000) {}
     });
 }
 
