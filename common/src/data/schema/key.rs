@@ -88,7 +88,8 @@ impl Schema {
         Ok(stored.into())
     }
 
-    pub(super) fn encode_value(
+    /// Appends the stored form of one of the key's values.
+    pub fn encode_value(
         &self,
         column: &Column,
         json: &str,
@@ -131,9 +132,10 @@ fn put_number(out: &mut Vec<u8>, number: Number<'_>) {
     let Number { is_negative, digits, exponent } = number;
     let (tag, mask) = if is_negative { (NEGATIVE, u8::MAX) } else { (POSITIVE, 0) };
     let exponent = (exponent ^ i32::MIN).to_be_bytes();
-    let bytes = exponent.into_iter().chain(digits.into_iter().flat_map(str::bytes));
     out.push(tag);
-    out.extend(bytes.chain([0]).map(|byte| byte ^ mask));
+    for bytes in [&exponent, digits[0].as_bytes(), digits[1].as_bytes(), &[0]] {
+        out.extend(bytes.iter().map(|byte| byte ^ mask));
+    }
 }
 
 /// Whether a key of a typed table starts as a stored one does.

@@ -8,6 +8,7 @@ pub(crate) mod column_list;
 mod definition;
 pub mod key;
 mod number;
+mod plain_row;
 mod row;
 #[doc(hidden)]
 pub mod row_id;

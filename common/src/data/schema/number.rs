@@ -19,6 +19,16 @@ pub struct Number<'a> {
 impl<'a> Number<'a> {
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let is_negative = unsigned.len() < text.len();
+        // Most keys are such integers.
+        if let [b'1'..=b'9', rest @ ..] = unsigned.as_bytes()
+            && rest.len() < 40
+            && rest.iter().all(u8::is_ascii_digit)
+        {
+            let zero_count = rest.iter().rev().take_while(|digit| **digit == b'0').count();
+            let digits = [&unsigned[..unsigned.len() - zero_count], ""];
+            return Some(Self { is_negative, digits, exponent: unsigned.len() as i32 });
+        }
         let (mantissa, power) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
         let is_digits = |run: &str| !run.is_empty() && run.bytes().all(|of| of.is_ascii_digit());
@@ -36,7 +46,7 @@ impl<'a> Number<'a> {
         };
         let exponent = point + i64::from(power.parse::<i32>().ok()?);
         let exponent = (exponent.abs() <= EXPONENT_MAX).then_some(exponent as i32)?;
-        Some(Self { is_negative: unsigned.len() < text.len(), digits, exponent })
+        Some(Self { is_negative, digits, exponent })
     }
 
     pub(super) fn is_zero(&self) -> bool {

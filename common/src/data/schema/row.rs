@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
 use super::value::Literal;
-use super::{Column, Schema, excerpt, key, mismatch};
+use super::{Column, Schema, excerpt, key, mismatch, plain_row};
 use crate::Refusal;
 use crate::data::change::{Change, is_of_captured_change};
 use crate::record::RecordRef;
@@ -18,8 +19,10 @@ use crate::record::RecordRef;
 /// A longer search for a member builds an index.
 const SEARCHED_COLUMNS_MAX: usize = 32;
 
-/// Collects the JSON of a row's members, by column.
-struct Members<'a>(&'a Schema);
+/// The JSON of a row's members, by column.
+pub(super) type Members<'a> = SmallVec<[Option<&'a str>; 8]>;
+
+struct MemberVisitor<'a>(&'a Schema);
 
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
@@ -44,9 +47,9 @@ impl Schema {
             }
             _ if self.key.is_empty() => return self.check_row(record.value).map(drop),
             Change::Delete { key } => {
-                self.stored_key(key::decode(key).unwrap_or_default().as_bytes()).ok()
+                self.stored_key(key::decode(key).unwrap_or_default().as_bytes()).ok().map(Vec::from)
             }
-            _ => Some(self.check_row(record.value)?.into()),
+            _ => Some(self.check_row(record.value)?),
         };
         match expected {
             Some(expected) if expected == record.key => Ok(()),
@@ -75,13 +78,8 @@ impl Schema {
     /// Returns the row's stored key.
     #[doc(hidden)]
     pub fn check_row(&self, row: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let mut parser = serde_json::Deserializer::from_slice(row);
-        let invalid = |error: serde_json::Error| {
-            let (shown, at) = (excerpt(&String::from_utf8_lossy(row)), error.column());
-            mismatch(format!("the row is not a JSON object, at character {at}: {shown}"))
-        };
-        let members = parser.deserialize_map(Members(self)).map_err(invalid)??;
-        parser.end().map_err(invalid)?;
+        let members =
+            plain_row::split(&self.columns, row).map_or_else(|| self.parse_members(row), Ok)?;
         let values = || self.columns.iter().zip(members.iter().map(|json| json.unwrap_or("null")));
         for (column, json) in values() {
             if json == "null" {
@@ -92,13 +90,23 @@ impl Schema {
                 return Err(column.refuse(json));
             }
         }
-        let mut stored = Vec::new();
+        let mut stored = Vec::with_capacity(32);
         for (column, json) in
             self.key.iter().filter_map(|name| values().find(|of| of.0.name == *name))
         {
             self.encode_value(column, json, &mut stored)?;
         }
         Ok(stored)
+    }
+
+    pub(super) fn parse_members<'a>(&self, row: &'a [u8]) -> Result<Members<'a>, Refusal> {
+        let mut parser = serde_json::Deserializer::from_slice(row);
+        let invalid = |error: serde_json::Error| {
+            let (shown, at) = (excerpt(&String::from_utf8_lossy(row)), error.column());
+            mismatch(format!("the row is not a JSON object, at character {at}: {shown}"))
+        };
+        let members = parser.deserialize_map(MemberVisitor(self)).map_err(invalid)??;
+        parser.end().map_err(invalid).map(|()| members)
     }
 }
 
@@ -113,8 +121,8 @@ impl Column {
     }
 }
 
-impl<'de> Visitor<'de> for Members<'_> {
-    type Value = Result<Vec<Option<&'de str>>, Refusal>;
+impl<'de> Visitor<'de> for MemberVisitor<'_> {
+    type Value = Result<Members<'de>, Refusal>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
@@ -122,7 +130,7 @@ impl<'de> Visitor<'de> for Members<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let columns = &self.0.columns;
-        let (mut result, mut next) = (Ok(vec![None; columns.len()]), 0);
+        let (mut result, mut next) = (Ok(Members::from_elem(None, columns.len())), 0);
         let by_name =
             LazyCell::new(|| BTreeMap::from_iter(columns.iter().map(|of| &*of.name).zip(0..)));
         while let Some((Name(name), json)) = map.next_entry::<_, &RawValue>()? {
