@@ -6,8 +6,6 @@
 //!
 //! A kind is fixed at creation, so a proxy that knows a stream knows its kind.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use common::catalog::{Catalog, Entry, Kind};
 use common::internal::is_last_floor;
@@ -48,7 +46,10 @@ pub(crate) fn enforce(
     let is_table = |stream| kind(stream) == Kind::Table;
     let missing = known.unwrap_or_else(|| missing_writes(cx.knobs, request, is_table))?;
     if !missing.is_empty() && !cx.knobs.plants.is_active_in_log(LogBug::TableWritesUndeclared) {
-        request.writes = Ranges::from_ranges(request.writes.iter().chain(missing.iter()));
+        request.writes = match request.writes.is_empty() {
+            true => missing,
+            false => Ranges::from_ranges(request.writes.iter().chain(missing.iter())),
+        };
     }
     Ok(())
 }
@@ -65,56 +66,63 @@ pub(crate) fn missing_writes(
     request: &CommitRequest,
     is_table: impl Fn(StreamId) -> bool,
 ) -> Result<Ranges, Refusal> {
-    let mut writes = TableWrites::default();
+    let begins = request.writes.iter().filter(|range| !range.is_empty()).map(|range| range.begin);
+    let mut declared = Vec::from_iter(begins);
+    declared.sort_unstable();
+    let (mut points, mut lengths, mut whole_tables) = (Vec::new(), Vec::new(), Vec::new());
+    let mut room = knobs.transaction_ranges_max as usize;
     for (table, encoded) in sections(request).filter(|(stream, _)| is_table(*stream)) {
-        writes.add(knobs, table, &encoded())?;
-    }
-    Ok(writes.without(&request.writes))
-}
-
-#[derive(Default)]
-struct TableWrites {
-    keys: BTreeSet<Vec<u8>>,
-    whole_tables: Vec<(Vec<u8>, Vec<u8>)>,
-}
-
-impl TableWrites {
-    fn add(&mut self, knobs: &Knobs, table: StreamId, encoded: &[u8]) -> Result<(), Refusal> {
-        let mut writes_whole_table = false;
-        for record in borrowed_records(encoded).flatten() {
-            check_record(knobs, table, &record)?;
-            // A bulk load costs the resolvers one range instead of being refused.
-            writes_whole_table |=
-                record.op == Op::Append || self.keys.len() as u64 >= knobs.transaction_ranges_max;
-            if !writes_whole_table {
-                self.keys.insert(conflict_key(table, record.key));
+        let (encoded, prefix) = (encoded(), conflict_key(table, b""));
+        let Some(keys) = written_keys(knobs, table, &encoded, room)? else {
+            whole_tables.push((prefix, conflict_key_end(table)));
+            continue;
+        };
+        room -= keys.len();
+        for key in keys {
+            let start = points.len();
+            points.extend_from_slice(&prefix);
+            points.extend_from_slice(key);
+            match declared.binary_search(&&points[start..]) {
+                Ok(_) => points.truncate(start),
+                Err(_) => lengths.push(points.len() - start),
             }
         }
-        if writes_whole_table {
-            self.whole_tables.push((conflict_key(table, b""), conflict_key_end(table)));
-        }
-        Ok(())
     }
+    let mut rest = &points[..];
+    let points = lengths.iter().map(|length| {
+        KeyRange::point(rest.split_off(..*length).expect("the lengths are those of the points"))
+    });
+    let whole_tables =
+        whole_tables.iter().map(|(begin, end)| KeyRange { begin, end: RangeEnd::Before(end) });
+    Ok(Ranges::from_ranges(points.chain(whole_tables)))
+}
 
-    fn without(mut self, declared: &Ranges) -> Ranges {
-        if !self.keys.is_empty() {
-            for range in declared.iter().filter(|range| !range.is_empty()) {
-                self.keys.remove(range.begin);
-            }
+/// The distinct keys of a table's records, ascending. `None` for a truncate, or for over `count_max` keys: a
+/// bulk load costs the resolvers one range instead of being refused.
+fn written_keys<'a>(
+    knobs: &Knobs,
+    table: StreamId,
+    encoded: &'a [u8],
+    count_max: usize,
+) -> Result<Option<Vec<&'a [u8]>>, Refusal> {
+    let distinct = |mut keys: Vec<&'a [u8]>| {
+        keys.sort_unstable();
+        keys.dedup();
+        (keys.len() <= count_max).then_some(keys)
+    };
+    let mut keys = Some(Vec::new());
+    for record in borrowed_records(encoded).flatten() {
+        check_record(knobs, table, &record)?;
+        match &mut keys {
+            _ if record.op == Op::Append => keys = None,
+            Some(some) => some.push(record.key),
+            None => {}
         }
-        for (begin, end) in &self.whole_tables {
-            self.keys.extract_if(begin.clone()..end.clone(), |_| true).for_each(drop);
+        if let Some(many) = keys.take_if(|keys| keys.len() > 2 * count_max) {
+            keys = distinct(many);
         }
-        if self.keys.is_empty() && self.whole_tables.is_empty() {
-            return Ranges::default();
-        }
-        let keys = self.keys.iter().map(|key| KeyRange::point(key));
-        let tables = self
-            .whole_tables
-            .iter()
-            .map(|(begin, end)| KeyRange { begin, end: RangeEnd::Before(end) });
-        Ranges::from_ranges(keys.chain(tables))
     }
+    Ok(keys.and_then(distinct))
 }
 
 fn check_retention(
