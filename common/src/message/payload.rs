@@ -8,7 +8,7 @@ use rkyv::rancor::{Error, Source};
 use super::Message;
 use crate::configuration::Configuration;
 use crate::internal::ClusterId;
-use crate::{Payload, TimeRange, Version};
+use crate::{Payload, TimeRange};
 
 impl Message {
     /// Encodes the fields that the body skips.
@@ -37,10 +37,8 @@ impl Message {
                 body.filter.time_range.map(|range| range.encode().into()).unwrap_or_default()
             }
             Self::CatalogExcerpt(body) => Bytes::from(body.encode_properties()).into(),
-            Self::Rows(body) => {
-                Bytes::from_iter(body.catalog_version.iter().flat_map(|of| of.0.to_le_bytes()))
-                    .into()
-            }
+            Self::ReadRows(body) => body.query.further_keys.clone().into(),
+            Self::Rows(body) => body.encode_payload().into(),
             // One byte, or none (protocol 4).
             Self::Configure(body) => Bytes::from_iter(body.wanted.min_replicas).into(),
             Self::NodeHeartbeat(body) => {
@@ -79,10 +77,8 @@ impl Message {
             Self::ClusterView(body) => body.seats.configure(configuration()?),
             Self::Pull(body) => body.filter.time_range = TimeRange::decode(&payload),
             Self::CatalogExcerpt(body) => body.decode_properties(&payload).map_err(Error::new)?,
-            Self::Rows(body) => {
-                body.catalog_version =
-                    payload.first_chunk().map(|of| Version(u64::from_le_bytes(*of)))
-            }
+            Self::ReadRows(body) => body.query.further_keys = payload,
+            Self::Rows(body) => body.decode_payload(&payload),
             Self::Configure(_) if payload.len() > 1 => {
                 let error = std::io::Error::other("the payload has more than one byte");
                 return Err(Error::new(error));

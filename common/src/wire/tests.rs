@@ -194,14 +194,20 @@ fn the_bytes_of_reading_rows_are_frozen() {
         has_more: true,
         priority_stream: Some(StreamId(18)),
         catalog_version: None,
+        further_key_count: 0,
     };
     let frozen = concat!(
         "6b76feffffff01000000f7ffffff010000000a000000000000000100",
         "0700000000000000deffffff0100000001011200000000000000"
     );
     check_frozen(141, rows.clone().into(), frozen);
-    let later = Message::from(Rows { catalog_version: Some(Version(9)), ..rows });
+    let later = Message::from(Rows { catalog_version: Some(Version(9)), ..rows.clone() });
     assert_eq!(later.payload().to_slice()[..], 9_u64.to_le_bytes());
+    let later = Message::from(Rows { further_key_count: 2, ..rows });
+    assert_eq!(later.payload().to_slice()[..], [0, 0, 0, 0, 0, 0, 0, 0, 2, 0]);
+    let query = RowQuery::keys(b"k", [&b"ab"[..], b""].into_iter());
+    let later = Message::from(ReadRows::new(StreamId(17), Version(10), query));
+    assert_eq!(later.payload().to_slice()[..], *b"\x02\0ab\0\0");
 }
 
 #[test]

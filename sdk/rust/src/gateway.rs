@@ -13,7 +13,7 @@ use common::record::{Op, Record};
 use futures_util::future::BoxFuture;
 
 pub use common::internal::{
-    ColumnList, ColumnTokens, Declaration, Literal, Spelling, TypeName, Value,
+    ColumnList, ColumnTokens, Declaration, Literal, Spelling, StoredKey, TypeName, Value,
 };
 pub use common::schema::{Collation, row_id};
 

@@ -74,6 +74,10 @@ impl VersionedRows {
 
     /// All records through `at` must be applied.
     pub(crate) fn read(&mut self, query: &RowQuery, at: Version) -> Result<Rows, Error> {
+        query.read_each(|query| self.read_range(query, at))
+    }
+
+    fn read_range(&mut self, query: &RowQuery, at: Version) -> Result<Rows, Error> {
         let floor = self.floor;
         let too_old = || {
             Error::new(
@@ -149,6 +153,11 @@ impl VersionedRows {
     /// Whether [`Self::store`] cannot wait for the end of the version.
     pub(crate) const fn is_overfull(&self, kept_bytes: usize) -> bool {
         self.recent.bytes() > 8 * kept_bytes
+    }
+
+    /// The version of the oldest change in memory, if it has arrived before this time.
+    pub(crate) fn oldest_change(&self, arrived_before: Duration) -> Option<Version> {
+        self.recent.first_version().filter(|_| self.recent.first_arrival() < Some(arrived_before))
     }
 
     /// Drops what an earlier attempt has applied.

@@ -35,6 +35,7 @@ pub(super) enum Outcome {
 #[derive(Debug)]
 pub(super) enum Step {
     Get(Bytes, Option<Bytes>),
+    GetMany(Vec<Bytes>, Vec<Option<Bytes>>),
     SnapshotGet(Bytes, Option<Bytes>),
     Scan(Vec<(Bytes, Bytes)>, Scan),
     DeleteRange(usize, Scan),
@@ -142,6 +143,9 @@ impl Attempt {
         for step in &self.steps {
             let is_right = match step {
                 Step::Get(key, value) => rows.get(key) == value.as_ref(),
+                Step::GetMany(keys, values) => {
+                    keys.iter().map(|key| rows.get(key)).eq(values.iter().map(Option::as_ref))
+                }
                 Step::SnapshotGet(key, value) => {
                     at == At::Commit || rows.get(key) == value.as_ref()
                 }

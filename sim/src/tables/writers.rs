@@ -86,8 +86,9 @@ impl Application {
         let read = async |_| {
             let (key, scan) = (self.key(), self.scan());
             self.executor.sleep(self.ticks(2)).await;
-            Ok(match self.below(2) {
+            Ok(match self.below(3) {
                 0 => Step::Get(key.clone(), tx.get(table, key).await?),
+                1 => self.get_many(tx, table).await?,
                 _ => Step::Scan(tx.scan(table, scan.range()).await?, scan),
             })
         };
@@ -97,7 +98,8 @@ impl Application {
     async fn step(&self, tx: &Transaction, table: &Table) -> Result<Step> {
         let (key, scan) = (self.key(), self.scan());
         Ok(match self.below(12) {
-            0..3 => Step::Get(key.clone(), tx.get(table, key).await?),
+            0..2 => Step::Get(key.clone(), tx.get(table, key).await?),
+            2 => self.get_many(tx, table).await?,
             3 => Step::SnapshotGet(key.clone(), tx.snapshot().get(table, key).await?),
             4..6 => Step::Scan(tx.scan(table, scan.range()).await?, scan),
             6 => Step::DeleteRange(tx.delete_range(table, scan.range()).await?, scan),
@@ -110,6 +112,15 @@ impl Application {
                 Step::Write(key, value)
             }
         })
+    }
+
+    /// Sometimes of more keys than a transaction may declare. Nobody writes the further ones.
+    async fn get_many(&self, tx: &Transaction, table: &Table) -> Result<Step> {
+        let further_count = if self.below(10) == 0 { 100_u8 } else { 0 };
+        let further =
+            (0..further_count).map(|number| [&self.key()[..], b"+", &[number]].concat().into());
+        let keys = Vec::from_iter((0..=self.below(4)).map(|_| self.key()).chain(further));
+        Ok(Step::GetMany(keys.clone(), tx.get_many(table, keys).await?))
     }
 
     pub(super) fn scan(&self) -> Scan {

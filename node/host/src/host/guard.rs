@@ -270,7 +270,8 @@ fn held_bytes(message: &Message, missing_count: usize) -> usize {
     let content = match message {
         Message::Pull(pull) => common::FILTER_BYTES_MAX + size_of_val(&pull.streams[..]),
         Message::ReadRows(read) => {
-            read.query.begin.len() + read.query.end.as_ref().map_or(0, |end| end.len())
+            let query = &read.query;
+            query.end.iter().chain([&query.begin, &query.further_keys]).map(|of| of.len()).sum()
         }
         Message::FindChanges(find) => find.prefix.len() + size_of_val(&find.streams[..]),
         Message::Describe(describe) => size_of_val(&describe.streams[..]),

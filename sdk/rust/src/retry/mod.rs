@@ -16,6 +16,7 @@ mod reservation;
 
 use core::pin::pin;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use common::{Backoff, IdempotencyId, Refusal};
 use futures_util::future::BoxFuture;
@@ -30,7 +31,7 @@ use self::refresh::{Refreshed, refresh};
 pub use self::remote::RemoteAttempt;
 pub use self::reservation::{Losses, Reservation};
 use crate::range::ConflictRange;
-use crate::transaction::{Buffer, Read, check_cause};
+use crate::transaction::{Buffer, check_cause};
 use crate::{
     Code, Database, Error, Offset, Position, Result, Service, Stream, StreamId, Transaction,
     Version, lock,
@@ -334,17 +335,16 @@ impl Attempts {
             let enabled = Box::pin(table.enable_ttls(&self.db));
             self.db.until(self.extended_deadline(), "the catalog", enabled).await??;
         }
-        let is_queued_for = |range| buffer.writes_within(range) && self.db.0.queues.exists(range);
+        let ranges_max = self.db.0.knobs.transaction_ranges_max;
+        buffer.merge_reads((ranges_max as usize).saturating_sub(buffer.names.len()));
         // The queue may be waiting for this transaction.
         if self.turn.is_none()
             && self.reservations.is_empty()
-            && let Some(read) = buffer.reads.iter().find(|(range, _)| is_queued_for(range))
+            && let Some(index) = buffer.first_written(|_, range| self.db.0.queues.exists(range))
         {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
-            self.losses.add_ranges([read.0].into_iter());
-            return Err(Failure::conflict(error, buffer, &[read]));
+            return Err(self.lose(error, buffer, &[index as u32]));
         }
-        let ranges_max = self.db.0.knobs.transaction_ranges_max;
         let mut request = buffer.take_request(
             ranges_max.saturating_sub(self.reservations.len() as u64),
             self.db.0.knobs.key_bytes_max as usize,
@@ -388,16 +388,26 @@ impl Attempts {
         let client::Error::Retry { conflicts, .. } = &error else {
             return Err(Error::from(error).into());
         };
+        let conflicts = conflicts.clone();
+        let failure = self.lose(error.into(), buffer, &conflicts);
+        if !failure.error.conflicts.is_empty() {
+            let waited = self.db.0.clock.now().saturating_sub(sent_at);
+            self.losses.add_conflict(closure_took + waited.min(COMMIT_TIME_MAX));
+        }
+        Err(failure)
+    }
+
+    /// Notes the reads with these indexes as lost.
+    fn lose(&mut self, mut error: Error, buffer: &mut Buffer, indexes: &[u32]) -> Failure {
+        let is_lost = BTreeSet::from_iter(indexes.iter().map(|index| *index as usize));
+        let hot = buffer.first_written(|index, _| is_lost.contains(&index));
         let reads = Vec::from_iter(&buffer.reads);
-        let lost: Vec<_> =
-            conflicts.iter().filter_map(|index| reads.get(*index as usize).copied()).collect();
-        let took =
-            closure_took + self.db.0.clock.now().saturating_sub(sent_at).min(COMMIT_TIME_MAX);
+        let lost = Vec::from_iter(indexes.iter().filter_map(|index| reads.get(*index as usize)));
         if !lost.is_empty() {
             self.losses.add_ranges(lost.iter().map(|(range, _)| *range));
-            self.losses.add_conflict(took);
         }
-        Err(Failure::conflict(error.into(), buffer, &lost))
+        error.conflicts = lost.iter().map(|(_, read)| read.to_conflict()).collect();
+        Failure { error, hot: hot.map(|index| reads[index].0.clone()) }
     }
 
     /// Sends the request again at a fresh read version, for as long as its reads hold.
@@ -520,14 +530,6 @@ impl Attempts {
 impl Drop for Attempts {
     fn drop(&mut self) {
         self.abandon();
-    }
-}
-
-impl Failure {
-    fn conflict(mut error: Error, buffer: &Buffer, lost: &[(&ConflictRange, &Read)]) -> Self {
-        error.conflicts = lost.iter().map(|(_, read)| read.to_conflict()).collect();
-        let hot = lost.iter().map(|(range, _)| *range).find(|range| buffer.writes_within(range));
-        Self { error, hot: hot.cloned() }
     }
 }
 

@@ -43,7 +43,8 @@ impl Table {
             if_too_old == IfTooOld::Advance
                 && db.0.read_versions.span() < db.0.knobs.versions_per_second
         };
-        let (mut replay, row_count) = (self.replica.replay(), page.rows.len().max(1));
+        let row_count = page.rows.len().max(1 + usize::from(page.further_key_count));
+        let mut replay = self.replica.replay();
         let counted = if replay.is_dropped() { row_count as u32 } else { 1 };
         self.replica
             .remote_reads_left
@@ -156,9 +157,10 @@ impl Table {
     }
 
     async fn local_rows(&self, version: Version, query: &RowQuery) -> Result<Rows, Error> {
-        self.replica
-            .read(version, |view: &mut View| view.rows_skipping(self.stream.id, query, version))
-            .await?
+        let id = self.stream.id;
+        let read =
+            |view: &mut View| query.read_each(|query| view.rows_skipping(id, query, version));
+        self.replica.read(version, read).await?
     }
 
     async fn remote_rows(

@@ -12,6 +12,7 @@ use common::internal::{KeyCodec, StoredKey};
 use common::message::{Row, RowQuery};
 
 use super::ReadRange;
+use super::writes::Writes;
 use crate::catalog::Entry;
 use crate::range::ConflictRange;
 use crate::{
@@ -19,6 +20,8 @@ use crate::{
 };
 
 const LOCK_PREFIX: &[u8] = b"l";
+/// Up to this size, a session goes by a transaction's ranges to decide whether it may join a batch.
+const BATCHED_BYTES_MAX: usize = client::internal::MEMBER_BYTES_MAX as usize;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Isolation {
@@ -35,8 +38,10 @@ pub(crate) struct Buffer {
     pub(crate) noted_reads: Option<BTreeSet<ConflictRange>>,
     /// The names that it has looked up, once it has ended. They are declared after `reads`.
     pub(crate) names: Vec<Arc<Entry>>,
-    /// By conflict key: the row's key and new value. Locks and the ends of streams have neither.
-    writes: BTreeMap<Vec<u8>, (Bytes, Option<Bytes>)>,
+    writes: Writes,
+    writes_untyped_table: bool,
+    /// The conflict keys of the locks and of the ends of streams that it writes.
+    other_writes: BTreeSet<Vec<u8>>,
     /// Whole tables that `request` declares as written.
     written_range_count: usize,
     /// The records so far.
@@ -82,15 +87,15 @@ impl Buffer {
     }
 
     /// `Some(None)` if the attempt has deleted the key.
-    pub(super) fn written(&self, table: &Stream, key: &StoredKey) -> Option<Option<Bytes>> {
-        Some(self.writes.get(&key.conflict_key(table.id))?.1.clone())
+    pub(super) fn written(&mut self, table: &Stream, key: &StoredKey) -> Option<Option<Bytes>> {
+        self.writes.get(table.id, key)
     }
 
     /// How many stored rows a scan needs. Each own delete may hide one.
-    pub(super) fn rows_needed(&self, table: &Stream, query: &RowQuery) -> u64 {
+    pub(super) fn rows_needed(&mut self, table: &Stream, query: &RowQuery) -> u64 {
         let keys = conflict_range(table.id, &query.begin, query.end.as_deref());
         query.rows_max.saturating_add(
-            self.writes_in(&keys).filter(|(_, value)| value.is_none()).count() as u64,
+            self.writes.within(&keys).filter(|(_, value)| value.is_none()).count() as u64,
         )
     }
 
@@ -105,7 +110,7 @@ impl Buffer {
         let keys = conflict_range(table.id, &query.begin, query.end.as_deref());
         let mut rows =
             BTreeMap::from_iter(stored.iter().map(|row| (row.key.clone(), row.value.clone())));
-        for (key, value) in self.writes_in(&keys) {
+        for (key, value) in self.writes.within(&keys) {
             match value {
                 Some(value) => rows.insert(key.clone(), value.clone()),
                 None => rows.remove(key),
@@ -145,9 +150,9 @@ impl Buffer {
         self.reads.insert(range, Read { name, schema, row_count });
     }
 
-    pub(super) fn write(&mut self, table: StreamId, key: StoredKey, value: Option<Bytes>) {
-        self.record(table, &key.clone().record(value.clone()));
-        self.writes.insert(key.conflict_key(table), (key.into(), value));
+    pub(super) fn write(&mut self, table: &Stream, key: StoredKey, value: Option<Bytes>) {
+        self.record(table.id, &key.clone().record(value.clone()));
+        self.note_write(table, key, value);
     }
 
     pub(super) fn put_with_ttl(
@@ -160,7 +165,7 @@ impl Buffer {
         let id = table.stream.id;
         let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         self.record(id, &key.clone().record_with_ttl(value.clone(), ttl_ms));
-        self.writes.insert(key.conflict_key(id), (key.into(), Some(value)));
+        self.note_write(&table.stream, key, Some(value));
         self.tables_with_ttl.entry(id).or_insert_with(|| table.clone());
     }
 
@@ -182,7 +187,7 @@ impl Buffer {
     pub(super) fn declare_appends(&mut self) {
         for range in self.reads.keys() {
             if range.ended_stream().is_some_and(|id| self.request.record_count_of(id) > 0) {
-                self.writes.insert(range.begin.clone(), Default::default());
+                self.other_writes.insert(range.begin.clone());
             }
         }
     }
@@ -239,13 +244,13 @@ impl Buffer {
     }
 
     pub(super) fn append_lock(&mut self, name: &[u8]) {
-        self.writes.insert(lock_key(name), Default::default());
+        self.other_writes.insert(lock_key(name));
     }
 
     /// Whether there is nothing to commit or check. Reads of tables are consistent by themselves, but a
     /// service's database changes while the closure reads it.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.request.is_empty() && self.writes.is_empty() && !self.reads_locks()
+        self.request.is_empty() && self.other_writes.is_empty() && !self.reads_locks()
     }
 
     pub(crate) fn reads_locks(&self) -> bool {
@@ -262,8 +267,44 @@ impl Buffer {
         Self { read_version: self.read_version, reads: self.reads.clone(), ..Self::default() }
     }
 
-    pub(crate) fn writes_within(&self, range: &ConflictRange) -> bool {
-        self.writes_in(range).next().is_some()
+    /// The first of these reads, by their indexes, that it also writes.
+    pub(crate) fn first_written(
+        &mut self,
+        is_candidate: impl Fn(usize, &ConflictRange) -> bool,
+    ) -> Option<usize> {
+        self.reads.keys().enumerate().position(|(index, range)| {
+            is_candidate(index, range)
+                && (self.other_writes.contains(&range.begin)
+                    || self.writes.within(range).next().is_some())
+        })
+    }
+
+    /// Replaces runs of keys by ranges, if there are more than `count_max` reads. A write between two of
+    /// those keys then conflicts too.
+    pub(crate) fn merge_reads(&mut self, count_max: usize) {
+        if self.reads.len() <= count_max {
+            return;
+        }
+        // Each run keeps two reads.
+        let run_length = 4 * self.reads.len().div_ceil(count_max.max(1));
+        let (keys, mut merged): (Vec<_>, Vec<_>) = core::mem::take(&mut self.reads)
+            .into_iter()
+            .partition(|(_, read)| matches!(read.name, Conflict::Key { .. }));
+        let of_tables = keys.chunk_by(|(a, _), (b, _)| a.table() == b.table());
+        for run in of_tables.flat_map(|keys| keys.chunks(run_length)) {
+            if let [(first_range, first), .., (last_range, last)] = run
+                && let (Conflict::Key { table, key: begin }, Conflict::Key { key: end, .. }) =
+                    (first.name.clone(), last.name.clone())
+            {
+                let range =
+                    ConflictRange { end: Some(last_range.begin.clone()), ..first_range.clone() };
+                let name = Conflict::Range { table, begin, end: Some(end) };
+                // Its rows were not counted, so no snapshot can show that they are unchanged.
+                merged.push((range, Read { name, row_count: usize::MAX, ..first.clone() }));
+            }
+            merged.extend(run.last().cloned());
+        }
+        self.reads = merged.into_iter().collect();
     }
 
     /// Takes out the records, with all ranges declared.
@@ -278,17 +319,29 @@ impl Buffer {
         for key in self.names.iter().filter_map(|entry| entry.conflict_key()) {
             request.read_point(&key);
         }
-        // Rows too, because a proxy that predates tables does not add them. For a bulk write,
-        // the proxy declares the whole table.
-        let is_bulk = (self.writes.len() + self.written_range_count) as u64 > ranges_max;
-        for key in self.writes.keys().filter(|key| !is_bulk || key.starts_with(LOCK_PREFIX)) {
-            request.write_point(key);
+        let mut room =
+            ranges_max.saturating_sub((self.other_writes.len() + self.written_range_count) as u64);
+        for key in &self.other_writes {
+            if key.starts_with(LOCK_PREFIX) || room > 0 {
+                request.write_point(key);
+            }
+        }
+        // A proxy adds the rows' ranges, unless it predates tables, and so typed ones. For a bulk write, it
+        // declares the whole table.
+        if !self.writes_untyped_table && self.bytes > BATCHED_BYTES_MAX {
+            room = 0;
+        }
+        if room > 0 && self.writes.index().len() as u64 <= room {
+            for key in self.writes.index().keys() {
+                request.write_point(key);
+            }
         }
         request
     }
 
-    fn writes_in(&self, range: &ConflictRange) -> impl Iterator<Item = &(Bytes, Option<Bytes>)> {
-        self.writes.range::<Vec<u8>, _>(range.bounds()).map(|(_, row)| row)
+    fn note_write(&mut self, table: &Stream, key: StoredKey, value: Option<Bytes>) {
+        self.writes_untyped_table |= !table.codec().is_typed();
+        self.writes.push(table.id, key, value);
     }
 }
 

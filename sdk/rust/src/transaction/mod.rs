@@ -1,12 +1,14 @@
 //! One attempt of a transaction, as the application's closure sees it.
 
 mod buffer;
+mod gets;
 mod names;
 mod next_offset;
 mod read_range;
 mod tables;
 mod unfinished;
 mod version;
+mod writes;
 
 use core::fmt;
 use core::time::Duration;
@@ -15,20 +17,16 @@ use std::sync::{Arc, Mutex};
 
 use common::catalog::Kind;
 use common::internal::StoredKey;
-use common::message::RowQuery;
-use futures_util::future::{BoxFuture, Shared, try_join_all};
+use futures_util::future::{BoxFuture, Shared};
 
+pub(crate) use self::buffer::Buffer;
 use self::buffer::Isolation;
-pub(crate) use self::buffer::{Buffer, Read};
 use self::names::Names;
 pub(crate) use self::names::{changed_name, check_cause};
 pub use self::read_range::ReadRange;
 use crate::range::{ConflictRange, owned};
 use crate::table::{IfTooOld, ReadVersionGuard, sum};
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};
-
-/// Of one `get_many`.
-const CONCURRENT_GETS_MAX: usize = 100;
 
 /// Reads at one version, with the transaction's own writes on top. Writes are sent when the closure returns.
 ///
@@ -74,49 +72,39 @@ enum Scanned<T> {
 impl Transaction {
     /// The value of a key.
     pub async fn get(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        let key = self.stored_key(table, key)?;
-        let query = RowQuery::key(&key);
-        self.version_for(table).await?;
-        if let Some(own) = self.update(|open| Ok(open.buffer.written(&table.stream, &key)))? {
-            return Ok(own);
-        }
-        loop {
-            let (mut page, version) = self.first_rows(table, &query).await?;
-            let (key, stored) = (key.clone(), page.rows.pop().map(|row| row.value));
-            let read = self.update(|open| {
-                Ok(open
-                    .accepts(version, self.isolation)
-                    .then(|| open.buffer.get(&table.stream, key, stored, self.isolation)))
-            });
-            if let Some(value) = read? {
-                return Ok(value);
-            }
-        }
+        let mut value = [None];
+        self.get_stored(table, &[self.stored_key(table, key)?], &mut value).await?;
+        Ok(value[0].take())
     }
 
-    /// The values of several keys, in their order. If a node serves the table, they share their round trips.
+    /// The values of several keys, in their order. If a node serves the table, they share their requests.
     pub async fn get_many(
         &self,
         table: &Table,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<Vec<Option<Bytes>>> {
-        let keys = Vec::from_iter(keys.into_iter().map(owned));
-        let mut values = Vec::with_capacity(keys.len());
-        for some in keys.chunks(CONCURRENT_GETS_MAX) {
-            values.extend(try_join_all(some.iter().map(|key| self.get(table, key))).await?);
-        }
+        let keys = keys.into_iter().map(|key| self.stored_key(table, key));
+        let keys = keys.collect::<Result<Vec<_>>>()?;
+        let mut values = vec![None; keys.len()];
+        self.get_stored(table, &keys, &mut values).await?;
         Ok(values)
     }
 
     /// The keys and values of a range. A concurrent insert into it is a conflict too.
     pub async fn scan(&self, table: &Table, range: Range) -> Result<Vec<(Bytes, Bytes)>> {
-        let rows = self.scan_then(table, &range, self.isolation, |_, rows| rows).await?;
+        let rows = self.scan_stored(table, &range).await?;
         Ok(rows.into_iter().map(|(key, value)| (table.stream.codec().show(key), value)).collect())
+    }
+
+    /// Like [`Transaction::scan`], with keys as they are stored.
+    #[doc(hidden)]
+    pub async fn scan_stored(&self, table: &Table, range: &Range) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_then(table, range, self.isolation, |_, rows| rows).await
     }
 
     /// Sets the value of a key.
     pub fn put(&self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        self.write(table, self.stored_key(table, key)?, Some(owned(value)))
+        self.write_stored(table, [(self.stored_key(table, key)?, Some(owned(value)))])
     }
 
     /// Sets the value of a key, and has the cluster delete the row `ttl` after the commit, unless it is
@@ -151,14 +139,28 @@ impl Transaction {
             // Another thread may have written it since.
             let value = open.buffer.written(&table.stream, &key).unwrap_or(read);
             let sum = sum((table, &key), value.as_deref(), amount)?;
-            open.buffer.write(table.stream.id, key, Some(sum.to_string().into()));
+            open.buffer.write(&table.stream, key, Some(sum.to_string().into()));
             Ok(sum)
         })
     }
 
     /// Deletes a key, if it exists.
     pub fn delete(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<()> {
-        self.write(table, self.stored_key(table, key)?, None)
+        self.write_stored(table, [(self.stored_key(table, key)?, None)])
+    }
+
+    /// Sets each key's row, or deletes it.
+    #[doc(hidden)]
+    pub fn write_stored(
+        &self,
+        table: &Table,
+        rows: impl IntoIterator<Item = (StoredKey, Option<Bytes>)>,
+    ) -> Result<()> {
+        self.id_of(table)?;
+        self.update(|open| {
+            rows.into_iter().for_each(|(key, value)| open.buffer.write(&table.stream, key, value));
+            Ok(())
+        })
     }
 
     /// Scans a range and deletes its rows, so consumers see each key. Returns their number.
@@ -167,7 +169,7 @@ impl Transaction {
         let deleted = self.scan_then(table, &range, Isolation::Serializable, |buffer, rows| {
             let count = rows.len();
             for (key, _) in rows {
-                buffer.write(table.stream.id, StoredKey::from_cluster(key), None);
+                buffer.write(&table.stream, StoredKey::from_cluster(key), None);
             }
             count
         });
@@ -329,14 +331,6 @@ impl Transaction {
 
     fn stored_key(&self, table: &Table, key: impl AsRef<[u8]>) -> Result<StoredKey> {
         self.keep_error(table.stream.stored_key(owned(key)))
-    }
-
-    fn write(&self, table: &Table, key: StoredKey, value: Option<Bytes>) -> Result<()> {
-        let id = self.id_of(table)?;
-        self.update(|open| {
-            open.buffer.write(id, key, value);
-            Ok(())
-        })
     }
 
     fn count_unfinished_writes(&self, change: i64) -> Result<()> {

@@ -1,0 +1,72 @@
+//! Reads of single keys, many in one request.
+
+use common::internal::StoredKey;
+use common::message::RowQuery;
+use futures_util::future::try_join_all;
+
+use super::Transaction;
+use crate::{Bytes, Result, Table};
+
+/// Of one call, if each request reads one key.
+const CONCURRENT_GETS_MAX: usize = 100;
+
+impl Transaction {
+    /// Sets each of `values` to its key's.
+    #[doc(hidden)]
+    pub async fn get_stored(
+        &self,
+        table: &Table,
+        keys: &[StoredKey],
+        values: &mut [Option<Bytes>],
+    ) -> Result<()> {
+        assert_eq!(keys.len(), values.len(), "each key has a value");
+        let mut done = 0;
+        while done < keys.len() {
+            let count = self.get_first(table, &keys[done..], &mut values[done..]).await?;
+            done += count;
+            // A node before protocol 17 reads only the first key, and its round trips must overlap.
+            if count == 1 && done < keys.len() {
+                let end = keys.len().min(done + CONCURRENT_GETS_MAX);
+                let each = keys[done..end].chunks(1).zip(values[done..end].chunks_mut(1));
+                let gets = each.map(|(key, value)| self.get_first(table, key, value));
+                Box::pin(try_join_all(gets)).await?;
+                done = end;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the keys it has read: at least one.
+    async fn get_first(
+        &self,
+        table: &Table,
+        keys: &[StoredKey],
+        values: &mut [Option<Bytes>],
+    ) -> Result<usize> {
+        self.version_for(table).await?;
+        let own_count = self.update(|open| {
+            let own = keys.iter().map_while(|key| open.buffer.written(&table.stream, key));
+            Ok(values.iter_mut().zip(own).map(|(value, own)| *value = own).count())
+        })?;
+        let [first, further @ ..] = &keys[own_count..] else { return Ok(own_count) };
+        let query = RowQuery::keys(first, further.iter().map(|key| &**key));
+        loop {
+            let (page, version) = self.first_rows(table, &query).await?;
+            let end = keys.len().min(own_count + 1 + usize::from(page.further_key_count));
+            let mut rows = page.rows.into_iter().peekable();
+            let is_accepted = self.update(|open| {
+                if !open.accepts(version, self.isolation) {
+                    return Ok(false);
+                }
+                for (key, value) in keys[own_count..end].iter().zip(&mut values[own_count..]) {
+                    let stored = rows.next_if(|row| row.key == **key).map(|row| row.value);
+                    *value = open.buffer.get(&table.stream, key.clone(), stored, self.isolation);
+                }
+                Ok(true)
+            });
+            if is_accepted? {
+                return Ok(end);
+            }
+        }
+    }
+}
