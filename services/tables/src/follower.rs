@@ -24,7 +24,7 @@ const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause before the table is loaded again.
 const RETRY_MAX: Duration = Duration::from_mins(10);
-/// Old changes move to the engine so many times within `Settings::history`.
+/// Old changes are checked so many times within `Settings::history`.
 const TICKS: u32 = 6;
 /// A pull that wants so many versions more than a read is replaced.
 const WANT_EXCESS_MAX: u64 = 100_000;
@@ -91,7 +91,11 @@ impl Follower<'_> {
                 asked = Version::ZERO;
             }
             asked = asked.max(want.unwrap_or_default());
-            let version = asked;
+            // Only a response shows that a backlog is over, and an idle table would get none.
+            let version = match &*self.table.borrow() {
+                Table { lag, through, .. } if lag.has_backlog => through.plus(1),
+                _ => asked,
+            };
             let next = pin!(async {
                 (reader.next(version).await, reader.priority_stream(), reader.catalog_version())
             });
@@ -99,8 +103,8 @@ impl Follower<'_> {
                 Either::Left(_) => {
                     tick = db.clock().sleep(interval);
                     self.end_scans();
-                    self.store(Some(db.clock().now().saturating_sub(self.shared.settings.history)))
-                        .await?;
+                    let old = db.clock().now().saturating_sub(self.shared.settings.history);
+                    self.store(self.is_trimmed_beyond_files(old).await.then_some(old)).await?;
                 }
                 Either::Right((
                     Either::Left(((update, priority_stream, catalog_version), _)),
@@ -196,13 +200,14 @@ impl Follower<'_> {
     async fn apply_run(&self, run: &RecordRun) -> Result<(), Error> {
         let (now, kept_bytes) = (self.shared.db.clock().now(), self.shared.bytes_per_table());
         for record in run.records() {
-            self.rows().apply(run, &record?.1, now)?;
+            let (_, record) = record?;
+            self.rows().apply(run, &record, now)?;
+            self.table.borrow_mut().lag.cost += write_cost(1, record.encoded.len() as u64);
             if self.rows().is_overfull(kept_bytes) {
                 self.table.borrow_mut().lag.has_backlog = true;
                 self.store(None).await?;
             }
         }
-        self.table.borrow_mut().lag.cost += write_cost(run.count.into(), run.encoded.len() as u64);
         Ok(())
     }
 
@@ -213,6 +218,15 @@ impl Follower<'_> {
     async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
         let store = || self.rows().store(arrived_before, self.shared.bytes_per_table());
         wait_for_room(self.shared, store).await
+    }
+
+    /// Whether a restart could no longer read a change again that is only in memory. Until then, files are
+    /// written by size alone: each merge of tiny ones would rewrite a large part of the table.
+    async fn is_trimmed_beyond_files(&self, arrived_before: Duration) -> bool {
+        let Some(oldest) = self.rows().oldest_change(arrived_before) else { return false };
+        let states = self.shared.db.session().describe_at(vec![self.id], Version::ZERO).await;
+        // The reader reports an error that lasts.
+        states.is_ok_and(|states| states.iter().any(|of| of.trimmed_through >= oldest))
     }
 
     /// Their files must not take the log's reserve.

@@ -58,7 +58,8 @@ impl LagMeter {
                 if self.lagged_at.replace(now).is_some() { self.capacity } else { applied };
             self.capacity = (3.0 * earlier + applied) / 4.0;
         } else {
-            self.capacity *= 1.0 + GROWTH_PER_SECOND * seconds;
+            // A follower that was stuck shows its speed only as it catches up.
+            self.capacity = applied.max(self.capacity * (1.0 + GROWTH_PER_SECOND * seconds));
         }
         self.lagged_at.take_if(|at| now > *at + FORGOTTEN_AFTER);
         let slowdown = behind.div_duration_f64(LAG_TARGET).clamp(1.0, SLOWDOWN_MAX);
@@ -80,4 +81,16 @@ fn the_rate_falls_with_the_lag_and_grows_until_it_is_forgotten() {
     let rates =
         [(1, 0), (2, 20), (5, 4), (61, 60), (62, 0), (82, 0)].map(|(at, lag)| rate_mb(at, lag));
     assert_eq!(rates, [None, Some(40), Some(10), Some(4), Some(48), None]);
+}
+
+#[test]
+fn a_follower_that_was_stuck_does_not_keep_the_lowest_rate() {
+    let mut meter = LagMeter::default();
+    let rates = [(1, 0, 0), (2, 1, 0), (3, 0, 40_000_000)].map(|(second, lag_s, cost)| {
+        meter.has_backlog = lag_s > 0;
+        meter.cost = cost;
+        let versions = (Version(1), Version(1 + lag_s * 1_000_000));
+        meter.sample(StreamId(16), Duration::from_secs(second), versions).map(|of| of.rate_max)
+    });
+    assert_eq!(rates, [None, Some(1 << 20), Some(40_000_000)]);
 }

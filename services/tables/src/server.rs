@@ -34,7 +34,7 @@ pub struct TableServer(mpsc::UnboundedSender<(StreamId, Option<(ReadRows, Reply)
 pub struct Settings {
     /// The node that runs the server.
     pub node: NodeId,
-    /// How long a version stays readable, memory permitting.
+    /// How long a version stays readable at least, memory permitting.
     pub history: Duration,
     /// Memory for the recent changes of all tables. Older ones wait for the engines in 1.5 times as much.
     pub recent_bytes_max: usize,

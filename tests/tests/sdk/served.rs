@@ -1,9 +1,12 @@
 //! Tables that the node serves, and rows that expire. `scripts/interop large_table` adds kills and damage.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use common::message::{ReadRows, RowQuery};
 use common::transport::tls::DEVELOPMENT_NAME;
+use futures_util::future::try_join_all;
 use millrace_client::{RunOptions, Version};
 use tests::{Cluster, Roles};
 
@@ -41,6 +44,72 @@ fn remote_reads_keep_their_version_and_conflict() {
         .await
         .unwrap();
         assert_eq!(*seen.lock().unwrap(), ["a3=own a1=old", "a3=own a2=new a1=new"]);
+    });
+}
+
+#[test]
+fn many_keys_share_a_request_unless_the_node_is_older() {
+    with_node(async |node, _| {
+        let (db, table) = remote(node).await;
+        let keys = Vec::from_iter((0..2000).map(|key| (key * 7 % 1500).to_string()));
+        let stored = |key: &String| key.ends_with('3').then(|| Bytes::from(key.clone()));
+        let rows = Vec::from_iter(keys.iter().filter_map(|key| Some((key, stored(key)?))));
+        db.run(async |tx| rows.iter().try_for_each(|(key, value)| tx.put(&table, key, value)))
+            .await
+            .unwrap();
+        for (is_older, request_count) in [(false, 2), (true, 1996)] {
+            let (session, requests) = (db.session().clone(), Arc::new(AtomicUsize::new(0)));
+            let counted = requests.clone();
+            db.set_row_source(Arc::new(move |mut read| {
+                counted.fetch_add(1, Ordering::Relaxed);
+                if is_older {
+                    read.query.further_keys.clear();
+                }
+                let session = session.clone();
+                Box::pin(async move { session.read_rows(read).await })
+            }));
+            let tx = &mut db.attempts(RunOptions::new());
+            let tx = tx.begin().await.unwrap();
+            tx.put(&table, "0", "own").unwrap();
+            tx.delete(&table, "63").unwrap();
+            let expected = keys.iter().map(|key| match &**key {
+                "0" => Some("own".into()),
+                "63" => None,
+                _ => stored(key),
+            });
+            assert_eq!(tx.get_many(&table, &keys).await.unwrap(), Vec::from_iter(expected));
+            assert_eq!(requests.load(Ordering::Relaxed), request_count);
+        }
+    });
+}
+
+#[test]
+fn large_rows_of_many_keys_come_in_several_responses() {
+    with_node(async |node, _| {
+        let (db, table) = remote(node).await;
+        let keys = ["~", "none", "~"].repeat(100);
+        let values = db.run(async |tx| tx.get_many(&table, &keys).await).await.unwrap();
+        let lengths = Vec::from_iter(values.iter().map(|value| value.as_ref().map(Bytes::len)));
+        assert_eq!(lengths, [Some(20_000), None, Some(20_000)].repeat(100));
+    });
+}
+
+#[test]
+fn more_reads_than_a_commit_can_declare_still_conflict() {
+    with_node(async |node, _| {
+        let (db, table) = remote(node).await;
+        let count = common::Knobs::default().transaction_ranges_max + 1;
+        let keys = Vec::from_iter((0..count).map(|key| format!("{key:06}")));
+        for (written, commits) in
+            [("a", true), ("000000", false), ("054321", false), ("100000", false)]
+        {
+            let mut attempts = db.attempts(RunOptions::new());
+            let tx = attempts.begin().await.unwrap();
+            tx.get_many(&table, &keys).await.unwrap();
+            put(&db, &table, written, "").await;
+            let committed = attempts.finish(tx.put(&table, "b", "")).await.unwrap();
+            assert_eq!(committed.is_some(), commits, "{written}");
+        }
     });
 }
 
@@ -84,6 +153,21 @@ fn a_late_read_advances_its_transaction_only_if_the_closure_cannot_tell() {
                 _ => assert_eq!([code(got), code(scanned)], [Code::TooOld; 2], "{case}"),
             }
         }
+    });
+}
+
+#[test]
+fn a_table_that_is_idle_after_a_large_commit_does_not_lag() {
+    with_node(async |node, _| {
+        let (db, table) = remote(node).await;
+        assert_eq!(db.run(async |tx| tx.get(&table, "k").await).await.unwrap(), None);
+        db.run(async |tx| tx.put(&table, "~", vec![0; 900_000])).await.unwrap();
+        // A lag shows only after half a second.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        tests::wait_until(|| {
+            let status = node.cli(&["status"]).one_json();
+            status["lagging_tables"].as_array().into_iter().flatten().all(|of| of["lag_ms"] == 0)
+        });
     });
 }
 
@@ -200,7 +284,9 @@ fn a_client_stops_replaying_a_busy_table_and_loads_it_again_once_it_is_quiet() {
             assert_eq!(read.memory_bytes(), 0);
         };
         keep_busy().await;
-        assert_eq!(get(&["7"; 650]).await, vec![Some(vec![29].into()); 650]);
+        let each =
+            reader.run(async |tx| try_join_all([(); 650].map(|()| tx.get(&read, "7"))).await);
+        assert_eq!(each.await.unwrap(), vec![Some(vec![29].into()); 650]);
         assert!(read.memory_bytes() > 0, "a transaction with many reads loads it");
         keep_busy().await;
         for _ in 0..45 {
