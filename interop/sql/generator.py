@@ -57,7 +57,11 @@ class Generator(Random):
         where = f"WHERE {self.condition(key, 2)}"
         order = self.choice(["a, b", "a DESC, b DESC"])
         upsert = "ON CONFLICT (a, b) DO UPDATE SET n = t.n + excluded.n, v = excluded.v WHERE t.n > 2"
+        columns = self.sample("abnv", self.choice([2, 3, 4]))
+        replace = f"ON CONFLICT (a, b) DO UPDATE SET {', '.join(f'{of} = excluded.{of}' for of in columns)}"
+        other_row = f"({self.randrange(4)}, {b}, 1, NULL)"
         choices = {
+            f"INSERT INTO t VALUES {row}{self.choice(['', ', ' + other_row])} {replace} RETURNING *": 5,
             f"INSERT INTO t VALUES {row} RETURNING *": 8,
             f"INSERT INTO t VALUES {row}, {row} ON CONFLICT DO NOTHING": 6,
             f"INSERT INTO t VALUES {row}{self.choice(['', '', ', ' + row])} {upsert} RETURNING n": 4,

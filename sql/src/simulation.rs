@@ -58,6 +58,8 @@ enum Statement {
     Delete(u64),
     /// After a savepoint, to which the client returns if the key exists.
     Insert(u64),
+    /// An upsert, which is blind until a column is added.
+    Put(u64),
     AddColumn,
     /// Drops the table, and creates it again.
     Replace,
@@ -248,6 +250,7 @@ impl Statement {
             5..8 if is_block => Self::Insert(key),
             8 => Self::AddColumn,
             9 if is_block && key == 0 => Self::Replace,
+            10 => Self::Put(key),
             _ => Self::Add(key),
         }
     }
@@ -259,6 +262,11 @@ impl Statement {
             Self::Add(key) => format!("UPDATE t SET v = v + {number} WHERE k = {key}"),
             Self::Delete(key) => format!("DELETE FROM t WHERE k = {key}"),
             Self::Insert(key) => format!("SAVEPOINT s; INSERT INTO t VALUES ({key}, {number})"),
+            Self::Put(key) => {
+                format!(
+                    "INSERT INTO t VALUES ({key}, {number}) ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+                )
+            }
             Self::AddColumn => format!("ALTER TABLE t ADD COLUMN c{number}_{count} int"),
             Self::Replace => "DROP TABLE t; CREATE TABLE t (k int PRIMARY KEY, v int)".to_owned(),
         }
@@ -280,7 +288,7 @@ impl Statement {
             }
             Self::Delete(key) => format!("DELETE {}", u8::from(rows.remove(&key).is_some())),
             Self::Insert(key) if rows.contains_key(&key) => DUPLICATE_KEY.to_owned(),
-            Self::Insert(key) => {
+            Self::Insert(key) | Self::Put(key) => {
                 rows.insert(key, number);
                 "INSERT 0 1".to_owned()
             }

@@ -7,13 +7,13 @@
 
 use core::pin::pin;
 use core::time::Duration;
-use std::sync::Arc;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use bytes::BytesMut;
 use chrono::{DateTime, NaiveDateTime};
 use millrace_client::gateway::{Losses, row_id};
 use millrace_client::{Attempts, RunOptions};
-use ring::digest::{self, SHA256};
 
 use crate::error::{Cause, Error, Result, check_limit};
 use crate::execute::{Context, Reply, Request, State};
@@ -65,7 +65,7 @@ struct Step {
     first_id: u128,
 }
 
-type Digest = [u8; 32];
+type Digest = u64;
 
 impl Transaction {
     /// `losses` are those of the session's last transaction, if the client may be retrying that.
@@ -282,18 +282,24 @@ async fn checked<T>(tx: &millrace_client::Transaction, result: Result<T>) -> Res
 
 /// An error counts too: after a savepoint, the client may have acted on it.
 fn digest_of(result: &Result<Reply>) -> Digest {
-    let mut hash = digest::Context::new(&SHA256);
+    // Its key is secret, so no writer can choose a row that collides.
+    static SIP_HASH: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let mut hasher = SIP_HASH.build_hasher();
     match result {
-        Err(error) => hash.update(error.message.as_bytes()),
+        Err(error) => error.message.hash(&mut hasher),
         Ok(Reply { tag, fields, rows, .. }) => {
-            hash.update(format!("{tag}{fields:?}").as_bytes());
+            tag.hash(&mut hasher);
+            for (name, of) in fields {
+                let (kind, modifier) = of.description();
+                (name, kind as u8, modifier).hash(&mut hasher);
+            }
             let mut encoded = BytesMut::new();
             for (value, (_, of)) in rows.iter().flat_map(|row| row.iter().zip(fields)) {
                 encoded.clear();
                 value.write_field(of.kind, None, &mut encoded);
-                hash.update(&encoded);
+                hasher.write(&encoded);
             }
         }
     }
-    hash.finish().as_ref().try_into().expect("32 bytes")
+    hasher.finish()
 }

@@ -86,6 +86,71 @@ fn a_retry_after_40001_and_a_select_for_update_make_other_writers_wait() {
     });
 }
 
+#[test]
+fn an_upsert_conflicts_only_if_it_needs_the_old_row() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontends = [(); 2].map(|()| Frontend::start(&node));
+    let conflicts = || node.cli(&["status"]).one_json()["counters"]["conflicts"].as_u64().unwrap();
+    run(async {
+        let first = with_stock(&frontends[0]).await;
+        let second = frontends[1].connect().await;
+        let upsert = "BEGIN; INSERT INTO stock VALUES ('tea', 7) ON CONFLICT (sku) DO UPDATE SET";
+        for (change, conflict_count, left) in [
+            ("amount = excluded.amount", 0, 7),
+            ("sku = excluded.sku", 1, 6),
+            ("amount = excluded.amount WHERE stock.amount < 0", 2, 5),
+        ] {
+            first.batch_execute(&format!("{upsert} {change} RETURNING 1")).await.unwrap();
+            second.batch_execute(SALE).await.unwrap();
+            first.batch_execute("COMMIT").await.unwrap();
+            assert_eq!((conflicts(), amount(&second).await), (conflict_count, left), "{change}");
+        }
+    });
+}
+
+#[test]
+fn an_insert_finds_its_duplicates_among_dense_and_sparse_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontend = Frontend::start(&node);
+    run(async {
+        let client = frontend.connect().await;
+        client.batch_execute("CREATE TABLE t (k int PRIMARY KEY)").await.unwrap();
+        let mut stored = std::collections::BTreeSet::new();
+        let dense_then_sparse = (-3000..-1500).chain((0..3000).step_by(41)).collect();
+        let steps = [2, 3, 151, 1].map(|step| Vec::from_iter((-3000..3000).rev().step_by(step)));
+        for keys in steps[..3].iter().chain([&dense_then_sparse, &steps[3]]) {
+            let values = Vec::from_iter(keys.iter().map(|key| format!("({key})"))).join(",");
+            let insert = format!("INSERT INTO t VALUES {values} ON CONFLICT DO NOTHING");
+            let new_count = keys.iter().filter(|key| stored.insert(**key)).count();
+            assert_eq!(client.execute(&insert, &[]).await.unwrap(), new_count as u64);
+        }
+    });
+}
+
+#[test]
+fn sessions_share_their_commit_requests() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&directory.path().join("node"), SMALL_FILES);
+    let frontend = Frontend::start(&node);
+    run(async {
+        let clients = join_all((0..64).map(|_| frontend.connect())).await;
+        clients[0].batch_execute("CREATE TABLE t (k int PRIMARY KEY)").await.unwrap();
+        let inserts = clients.iter().zip(0..).map(async |(client, first)| {
+            for key in (first..64 * 20).step_by(64) {
+                client.batch_execute(&format!("INSERT INTO t VALUES ({key})")).await.unwrap();
+            }
+        });
+        join_all(inserts).await;
+        // Each request has one idempotency id.
+        let client = node.client().await;
+        let version = client.read_version().await.unwrap();
+        let ids = client.handle().describe_at(vec![common::StreamId::IDS], version).await.unwrap();
+        assert!(ids[0].next_offset.0 < 64 * 20 / 2, "{} requests", ids[0].next_offset);
+    });
+}
+
 /// A running `millrace-sql`.
 pub(crate) struct Frontend {
     address: String,

@@ -86,9 +86,9 @@ async fn add_key(
     let scan = old.scan(cx.tx, Selection::all(), false, usize::MAX, |row| {
         let row = &row[1..];
         new.definition.check_not_null(row)?;
-        let key = new.definition.key_of(row);
+        let key = new.definition.stored_key(row)?;
         if new.has_written(&key) {
-            return Err(new.definition.duplicate(&key));
+            return Err(new.definition.duplicate(row));
         }
         new.write(key, Some(row)).map(ControlFlow::Continue)
     });

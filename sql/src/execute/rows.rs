@@ -3,6 +3,8 @@
 use core::ops::ControlFlow;
 use std::collections::BTreeSet;
 
+use millrace_client::gateway::StoredKey;
+
 use super::plan::{Change, Operation, Plan, Select};
 use super::{Context, Reply};
 use crate::error::{Result, check_limit, fail, unsupported};
@@ -10,8 +12,11 @@ use crate::expr::Expr;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::memory::Reservation;
 use crate::syntax::OnConflict;
-use crate::table::{Key, Relation, Selection};
-use crate::value::{Row, Value};
+use crate::table::{Definition, Relation, Selection, distinct};
+use crate::value::{Kind, Row, Value};
+
+/// A row's old key, and the row under another.
+type Move = (StoredKey, Row);
 
 pub(super) struct Executor<'a> {
     cx: Context<'a>,
@@ -75,36 +80,35 @@ impl<'a> Executor<'a> {
         on_conflict: &OnConflict<Change>,
     ) -> Result<()> {
         let table = relation.definition.clone();
-        let mut keys = BTreeSet::new();
         if table.has_row_id() {
-            // New ids need no read, so such inserts never conflict.
             rows.iter_mut().for_each(|row| row[0] = Value::Uuid(self.cx.environment.next_id()));
-        } else {
-            keys = rows
-                .iter()
-                .map(|row| table.key_of(row))
-                .filter(|key| !key.iter().any(Value::is_null))
-                .collect();
         }
+        let keys = table.stored_keys(&rows)?;
+        let sorted = distinct(&keys);
+        let are_distinct = sorted.len() == rows.len();
+        // New ids need no read, and neither do rows that replace any other. Such inserts never conflict.
+        let is_blind =
+            table.has_row_id() || (are_distinct && self.replaces_rows(&table, on_conflict));
         // The rows that this statement has not changed.
-        let mut existing = relation.get(self.cx.tx, &keys).await?;
-        if rows.len() > 1 && existing.is_empty() && (table.has_row_id() || keys.len() == rows.len())
-        {
+        let mut existing = relation.get(self.cx.tx, if is_blind { &[] } else { &sorted }).await?;
+        if existing.is_empty() && are_distinct {
             for row in &rows {
                 table.check_not_null(row)?;
                 self.emit(row)?;
             }
-            return relation.write_many(&rows);
+            return match (&keys[..], &rows[..]) {
+                ([key], [row]) => relation.write(key.clone(), Some(row)),
+                _ => relation.write_many(keys, &rows),
+            };
         }
-        for row in rows {
+        for (key, row) in keys.into_iter().zip(rows) {
             table.check_not_null(&row)?;
-            let key = table.key_of(&row);
             match (existing.get(&key), on_conflict) {
                 (None, _) if !relation.has_written(&key) => {
                     relation.write(key, Some(&row))?;
                     self.emit(&row)?;
                 }
-                (_, OnConflict::Fail) => return Err(table.duplicate(&key)),
+                (_, OnConflict::Fail) => return Err(table.duplicate(&row)),
                 (_, OnConflict::Skip) => {}
                 (None, OnConflict::Update(_)) => {
                     fail!("21000", "ON CONFLICT DO UPDATE command cannot affect row a second time")
@@ -178,7 +182,7 @@ impl<'a> Executor<'a> {
                 _ if !self.matches(&row)? => {}
                 Some(changes) => moves.extend(self.update(relation, changes, &row)?),
                 None => {
-                    relation.write(before.definition.key_of(&row), None)?;
+                    relation.write(before.definition.stored_key(&row)?, None)?;
                     self.emit(&row)?;
                 }
             }
@@ -188,13 +192,13 @@ impl<'a> Executor<'a> {
         self.finish_moves(relation, moves).await
     }
 
-    /// `input` begins with the old row. If the key changes, it returns the old key and the row to write.
+    /// `input` begins with the old row. If the key changes, the row is still to be written.
     fn update(
         &mut self,
         relation: &mut Relation,
         changes: &[Change],
         input: &[Value],
-    ) -> Result<Option<(Key, Row)>> {
+    ) -> Result<Option<Move>> {
         let table = &relation.definition;
         let mut row = input[..table.columns.len()].to_vec();
         for (index, value) in changes {
@@ -202,27 +206,54 @@ impl<'a> Executor<'a> {
         }
         table.check_not_null(&row)?;
         self.emit(&row)?;
-        let key = table.key_of(input);
-        if key != table.key_of(&row) {
+        let key = table.stored_key(input)?;
+        if table.key.iter().any(|at| input[*at] != row[*at]) {
             return self.reserve(&row).map(|()| Some((key, row)));
         }
         relation.write(key, Some(&row)).map(|()| None)
     }
 
     /// As in PostgreSQL, keys must be unique after each row.
-    async fn finish_moves(&self, relation: &mut Relation, moves: Vec<(Key, Row)>) -> Result<()> {
-        let keys = moves.iter().map(|(_, row)| relation.definition.key_of(row)).collect();
-        let mut existing = relation.get(self.cx.tx, &keys).await?;
-        for (old_key, row) in moves {
-            let key = relation.definition.key_of(&row);
+    async fn finish_moves(&self, relation: &mut Relation, moves: Vec<Move>) -> Result<()> {
+        if moves.is_empty() {
+            return Ok(());
+        }
+        let (old_keys, rows): (Vec<_>, Vec<_>) = moves.into_iter().unzip();
+        let keys = relation.definition.stored_keys(&rows)?;
+        let mut existing = relation.get(self.cx.tx, &distinct(&keys)).await?;
+        for ((old_key, key), row) in old_keys.into_iter().zip(keys).zip(rows) {
             if existing.contains_key(&key) || relation.has_written(&key) {
-                return Err(relation.definition.duplicate(&key));
+                return Err(relation.definition.duplicate(&row));
             }
             existing.remove(&old_key);
             relation.write(old_key, None)?;
             relation.write(key, Some(&row))?;
         }
         Ok(())
+    }
+
+    /// Whether the result of an upsert is the inserted row, whatever row it finds.
+    fn replaces_rows(&self, table: &Definition, on_conflict: &OnConflict<Change>) -> bool {
+        let (OnConflict::Update(changes), Expr::Constant(Value::Boolean(true))) =
+            (on_conflict, &self.filter)
+        else {
+            return false;
+        };
+        let is_excluded = |(index, value): &Change| {
+            value.copied_column(table.columns[*index].of) == Some(table.columns.len() + index)
+        };
+        // Equal numbers can differ in their scale, or in the sign of zero.
+        let is_same_anyway = |index: &usize| {
+            table.key.contains(index)
+                && !matches!(
+                    table.columns[*index].of.kind,
+                    Kind::Numeric | Kind::Real | Kind::Double
+                )
+        };
+        let changed = BTreeSet::from_iter(changes.iter().map(|(index, _)| *index));
+        changes.iter().all(is_excluded)
+            && (0..table.columns.len())
+                .all(|index| changed.contains(&index) || is_same_anyway(&index))
     }
 
     fn evaluate(&self, exprs: &[Expr], row: &[Value]) -> Result<Row> {

@@ -112,6 +112,17 @@ impl Expr {
         }
     }
 
+    /// The column whose value it has, if that column is of this type.
+    pub(crate) fn copied_column(&self, of: Type) -> Option<usize> {
+        match self {
+            Self::Column(index) => Some(*index),
+            Self::Call(Function::Fit(to, _), arguments) if *to == of => {
+                arguments[0].copied_column(of)
+            }
+            _ => None,
+        }
+    }
+
     /// Evaluates the parts that need no row. As in PostgreSQL, their errors then need no row either.
     pub(crate) fn fold(&mut self, environment: &Environment) -> Result<()> {
         use Function::*;

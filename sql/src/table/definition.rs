@@ -1,14 +1,18 @@
 //! A table's columns and key, and their schema in the cluster.
 
 use millrace_client::Schema;
+use millrace_client::gateway::StoredKey;
 use millrace_client::gateway::row_id::{self, NAME as ROW_ID};
 use sqlparser::ast;
 
-use super::Key;
+use super::{Key, json};
 use crate::error::{Error, Result, fail, unsupported};
 use crate::limits::{COLUMNS_MAX, PADDED_CHARS_MAX};
 use crate::syntax::parse_declaration;
 use crate::value::{Kind, Type, Value};
+
+/// For preallocation.
+const KEY_BYTES_USUAL: usize = 32;
 
 #[derive(Clone)]
 pub(crate) struct Definition {
@@ -17,6 +21,7 @@ pub(crate) struct Definition {
     /// Indexes of columns.
     pub(crate) key: Vec<usize>,
     pub(crate) schema: Schema,
+    pub(super) member_prefixes: Vec<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -95,8 +100,10 @@ impl Definition {
     }
 
     pub(super) fn new(name: &str, schema: Schema) -> Result<Self> {
-        let columns = schema.columns.iter().map(Column::from_schema).collect::<Result<_>>()?;
-        let mut table = Self { name: name.into(), columns, key: Vec::new(), schema };
+        let columns = schema.columns.iter().map(Column::from_schema).collect::<Result<Vec<_>>>()?;
+        let member_prefixes = json::member_prefixes(&columns);
+        let mut table =
+            Self { name: name.into(), columns, key: Vec::new(), schema, member_prefixes };
         table.key =
             table.schema.key.iter().map(|name| table.position(name)).collect::<Result<_>>()?;
         Ok(table)
@@ -131,6 +138,34 @@ impl Definition {
         self.key.iter().map(|at| row[*at].clone()).collect()
     }
 
+    /// Each row's key as the cluster stores it, which sorts alike. It is empty if a value is NULL.
+    pub(crate) fn stored_keys(&self, rows: &[impl AsRef<[Value]>]) -> Result<Vec<StoredKey>> {
+        let (mut text, mut stored) = (Vec::new(), Vec::with_capacity(KEY_BYTES_USUAL * rows.len()));
+        let mut ends = Vec::with_capacity(rows.len());
+        for row in rows {
+            let key = self.key.iter().map(|at| &row.as_ref()[*at]);
+            if !key.clone().any(Value::is_null) {
+                json::store_key(self, key, &mut text, &mut stored)?;
+            }
+            ends.push(stored.len());
+        }
+        Ok(json::split(stored, ends).map(StoredKey::from_cluster).collect())
+    }
+
+    pub(crate) fn stored_key(&self, row: &[Value]) -> Result<StoredKey> {
+        self.stored_prefix(self.key.iter().map(|at| &row[*at]))
+    }
+
+    /// Of a key's values, or of its first ones.
+    pub(super) fn stored_prefix<'a>(
+        &self,
+        values: impl IntoIterator<Item = &'a Value>,
+    ) -> Result<StoredKey> {
+        let mut stored = Vec::with_capacity(KEY_BYTES_USUAL);
+        json::store_key(self, values, &mut Vec::new(), &mut stored)?;
+        Ok(StoredKey::from_cluster(stored.into()))
+    }
+
     pub(crate) fn check_not_null(&self, row: &[Value]) -> Result<()> {
         match self
             .columns
@@ -148,8 +183,8 @@ impl Definition {
         }
     }
 
-    pub(crate) fn duplicate(&self, key: &[Value]) -> Error {
-        let key = super::json::encode_key(self, key);
+    pub(crate) fn duplicate(&self, row: &[Value]) -> Error {
+        let key = json::encode_key(self, &self.key_of(row));
         let key = String::from_utf8_lossy(&key);
         Error::new(
             "23505",

@@ -3,46 +3,72 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use millrace_client::DataType;
 use millrace_client::gateway::{Literal, Value as Stored};
+use millrace_client::{Bytes, DataType};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::Definition;
+use super::{Column, Definition};
 use crate::error::{Error, Result, fail, unsupported};
 use crate::value::{Coercion, Kind, Row, Type, Value, Zone};
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
+/// As users write it.
 pub(super) fn encode_key(table: &Definition, key: &[Value]) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     out.push(b'[');
-    for (index, value) in key.iter().enumerate() {
+    for (index, (value, column)) in key.iter().zip(&table.key).enumerate() {
         out.extend((index > 0).then_some(b','));
-        match value {
-            // A source stores its keys with their padding.
-            Value::Char(text) if table.schema.source.is_some() => {
-                let width = table.columns[table.key[index]].of.limit.unwrap_or(0) as usize;
-                write(format!("{:width$}", text.trim_end_matches(' ')), &mut out);
-            }
-            _ => encode(value, &mut out),
-        }
+        encode_in_key(table, *column, value, &mut out);
     }
     out.push(b']');
     out
 }
 
-pub(super) fn encode_row(table: &Definition, row: &[Value]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(24 * row.len());
-    for (column, value) in table.columns.iter().zip(row) {
-        out.push(if out.is_empty() { b'{' } else { b',' });
-        write(&column.name, &mut out);
-        out.push(b':');
-        encode(value, &mut out);
+/// Appends the stored form of a key, or of its first values. `json` is a buffer to reuse.
+pub(super) fn store_key<'a>(
+    table: &Definition,
+    key: impl IntoIterator<Item = &'a Value>,
+    json: &mut Vec<u8>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    for (value, column) in key.into_iter().zip(&table.key) {
+        json.clear();
+        encode_in_key(table, *column, value, json);
+        let json = str::from_utf8(json).expect("JSON is UTF-8");
+        if let Err(refusal) = table.schema.encode_value(&table.schema.columns[*column], json, out) {
+            let detail = format!("{}: {}", table.name, refusal.detail);
+            return Err(millrace_client::Error::new(refusal.code(), detail).into());
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn encode_row(table: &Definition, row: &[Value], out: &mut Vec<u8>) {
+    for (prefix, value) in table.member_prefixes.iter().zip(row) {
+        out.extend_from_slice(prefix);
+        encode(value, out);
     }
     out.push(b'}');
-    out
+}
+
+/// The pieces of a buffer, which they share.
+pub(super) fn split(buffer: Vec<u8>, ends: Vec<usize>) -> impl Iterator<Item = Bytes> {
+    let (buffer, mut start) = (Bytes::from(buffer), 0);
+    ends.into_iter().map(move |end| buffer.slice(core::mem::replace(&mut start, end)..end))
+}
+
+/// What precedes each column's value in a row.
+pub(super) fn member_prefixes(columns: &[Column]) -> Vec<Vec<u8>> {
+    let prefix = |(index, column): (usize, &Column)| {
+        let mut out = vec![if index == 0 { b'{' } else { b',' }];
+        write(&column.name, &mut out);
+        out.push(b':');
+        out
+    };
+    columns.iter().enumerate().map(prefix).collect()
 }
 
 pub(super) fn decode_row(table: &Definition, json: &[u8]) -> Result<Row> {
@@ -66,15 +92,27 @@ pub(super) fn decode_row(table: &Definition, json: &[u8]) -> Result<Row> {
     Ok(row)
 }
 
+fn encode_in_key(table: &Definition, column: usize, value: &Value, out: &mut Vec<u8>) {
+    match value {
+        // A source stores its keys with their padding.
+        Value::Char(text) if table.schema.source.is_some() => {
+            let width = table.columns[column].of.limit.unwrap_or(0) as usize;
+            write(format!("{:width$}", text.trim_end_matches(' ')), out);
+        }
+        _ => encode(value, out),
+    }
+}
+
 fn encode(value: &Value, out: &mut Vec<u8>) {
     match value {
-        Value::Null | Value::Numeric(_) => out.extend(value.to_text(Zone::UTC).bytes()),
+        Value::Null => out.extend_from_slice(b"null"),
+        Value::Numeric(_) => out.extend(value.to_text(Zone::UTC).bytes()),
         Value::Boolean(value) => write(value, out),
         Value::Integer(number) => write(number, out),
         Value::Real(number) if number.is_finite() => write(number, out),
         Value::Double(number) if number.is_finite() => write(number, out),
         Value::Text(text) => write(text, out),
-        Value::Char(text) => write(text.trim_end_matches(' '), out),
+        Value::Char(text) => write(without_padding(text), out),
         _ => write(value.to_text(Zone::UTC), out),
     }
 }
@@ -110,6 +148,11 @@ fn decode(json: &str, (stored, of): (&DataType, Type), is_written_key: bool) -> 
         .ok()
         .filter(|padded| *padded == value)
         .unwrap_or(value))
+}
+
+/// Faster than `trim_end_matches`, which decodes each character.
+fn without_padding(text: &str) -> &str {
+    &text[..text.bytes().rposition(|byte| byte != b' ').map_or(0, |last| last + 1)]
 }
 
 fn write(value: impl Serialize, out: &mut Vec<u8>) {

@@ -3,6 +3,7 @@
 mod catalog;
 mod definition;
 mod json;
+mod lookup;
 mod padding;
 mod ranges;
 mod relation;
@@ -10,6 +11,7 @@ mod workspace;
 
 pub(crate) use self::catalog::{Catalog, Names};
 pub(crate) use self::definition::{Column, Definition};
+pub(crate) use self::lookup::distinct;
 pub(crate) use self::ranges::Selection;
 pub(crate) use self::relation::Relation;
 pub(crate) use self::workspace::Workspace;

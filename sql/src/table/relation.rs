@@ -1,14 +1,16 @@
 //! A table as one transaction sees it: the stored rows, with its own changes on top.
 
 use core::ops::ControlFlow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use immutable_chunkmap::map::Map;
+use millrace_client::gateway::StoredKey;
 use millrace_client::{Bytes, Code, Range, Table, Transaction};
 
 use super::catalog::Entry;
-use super::json::{decode_row, encode_key, encode_row};
+use super::json::{decode_row, encode_key, encode_row, split};
+use super::lookup::{distinct, stored_rows};
 use super::{Definition, Key, Selection, padding};
 use crate::error::{Result, check_limit};
 use crate::limits::TRANSACTION_BYTES_MAX;
@@ -16,10 +18,8 @@ use crate::memory::Reservation;
 use crate::value::{Row, Value};
 
 const PAGE_ROWS_MAX: usize = 4096;
-/// From this many keys on, one scan may show that none of them exists.
-const BULK_KEYS_MIN: usize = 32;
-/// From this many on, the scan may also return the rows between them.
-const SCANNED_KEYS_MIN: usize = 1000;
+/// For preallocation.
+const MEMBER_BYTES_USUAL: usize = 24;
 /// The map's bulk update takes quadratic time.
 const MERGED_ROWS_MAX: usize = 256;
 /// During its commit, a row is also in the SDK's buffer and in the request.
@@ -34,7 +34,7 @@ pub(crate) struct Relation {
     pub(super) stored: Option<Entry>,
     is_truncated: bool,
     /// Each key's last row, or `None` for a delete.
-    writes: Map<Arc<[Value]>, Option<Bytes>, 32>,
+    writes: Map<StoredKey, Option<Bytes>, 32>,
     pub(super) written_bytes: usize,
     /// Also of the rows that it has overwritten since.
     pub(super) total_bytes: usize,
@@ -54,46 +54,26 @@ impl Relation {
         }
     }
 
-    /// The rows that exist under these keys.
+    /// The rows that exist under these keys, which ascend.
     pub(crate) async fn get(
         &self,
         tx: &Transaction,
-        keys: &BTreeSet<Key>,
-    ) -> Result<BTreeMap<Key, Row>> {
-        let mut rows = BTreeMap::new();
-        let mut unknown = Vec::new();
+        keys: &[&StoredKey],
+    ) -> Result<BTreeMap<StoredKey, Row>> {
+        let (mut found, mut unknown) = (Vec::new(), Vec::with_capacity(keys.len()));
         // In a sorted load, all own writes precede the keys.
-        let highest = (&self.writes).into_iter().next_back().map(|(key, _)| &**key);
-        for key in keys {
-            match highest.filter(|of| key[..] <= **of).and_then(|_| self.writes.get(&key[..])) {
-                Some(Some(json)) => {
-                    drop(rows.insert(key.clone(), decode_row(&self.definition, json)?))
-                }
-                Some(None) => {}
+        let highest = (&self.writes).into_iter().next_back().map(|(key, _)| key);
+        for key in keys.iter().copied() {
+            match highest.filter(|of| key <= *of).and_then(|_| self.writes.get(key)) {
+                Some(json) => found.extend(json.clone().map(|json| (key.clone(), json))),
                 None => unknown.push(key),
             }
         }
-        let Some(Entry { table, .. }) = self.stored.as_ref().filter(|_| !self.is_truncated) else {
-            return Ok(rows);
-        };
-        if let [first, .., last] = unknown[..]
-            && unknown.len() >= BULK_KEYS_MIN
-        {
-            let rows_max = if unknown.len() < SCANNED_KEYS_MIN { 1 } else { 4 * unknown.len() };
-            if let (mut stored, None) =
-                self.stored_page(tx, &self.range(first, last), rows_max).await?
-            {
-                rows.extend(unknown.iter().filter_map(|key| stored.remove_entry(*key)));
-                return Ok(rows);
-            }
+        if let Some(table) = self.stored_table() {
+            found.extend(stored_rows(tx, table, &unknown).await?);
         }
-        let encoded = Vec::from_iter(unknown.iter().map(|key| self.encode(key)));
-        for (json, key) in tx.get_many(table, encoded).await?.into_iter().zip(unknown) {
-            if let Some(json) = json {
-                rows.insert(key.clone(), decode_row(&self.definition, &json)?);
-            }
-        }
-        Ok(rows)
+        let decode = |(key, json): (_, Bytes)| Ok((key, decode_row(&self.definition, &json)?));
+        found.into_iter().map(decode).collect()
     }
 
     /// Visits rows in key order. A first page of `wanted_count` rows keeps the conflict range small.
@@ -105,8 +85,12 @@ impl Relation {
         wanted_count: usize,
         mut visit: impl FnMut(Row) -> Result<ControlFlow<()>>,
     ) -> Result<()> {
-        let mut visit_page = |rows: BTreeMap<Key, Row>| -> Result<_> {
-            let mut rows = rows.into_values();
+        let table = &*self.definition;
+        let mut visit_page = |mut rows: Vec<Row>| -> Result<_> {
+            if table.schema.source.is_some() {
+                rows.sort_by_cached_key(|row| table.key_of(row));
+            }
+            let mut rows = rows.into_iter();
             while let Some(row) = if is_reverse { rows.next_back() } else { rows.next() } {
                 if visit(row)?.is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -115,44 +99,41 @@ impl Relation {
             Ok(ControlFlow::Continue(()))
         };
         let mut ranges = selection.ranges;
-        if ranges
-            .iter()
-            .all(|(first, last)| first.len() == self.definition.key.len() && first == last)
-        {
-            let keys = ranges.into_iter().map(|(key, _)| key).collect();
-            return visit_page(self.get(tx, &keys).await?).map(drop);
+        if ranges.iter().all(|(first, last)| first.len() == table.key.len() && first == last) {
+            let keys = ranges.iter().map(|(key, _)| table.stored_prefix(key));
+            let keys = keys.collect::<Result<Vec<_>>>()?;
+            let rows = self.get(tx, &distinct(&keys)).await?;
+            return visit_page(rows.into_values().collect()).map(drop);
         }
         if is_reverse {
             ranges.reverse();
         }
         let mut page_rows = wanted_count.clamp(1, PAGE_ROWS_MAX / 16);
         for (first, last) in ranges {
-            let mut own = self.writes_between(&first, &last);
-            if !is_reverse {
-                own.reverse();
+            let mut own = self.writes_between(&first, &last)?;
+            let mut rest = self.range(&first, &last);
+            match is_reverse {
+                true => rest = rest.reverse(),
+                false => own.reverse(),
             }
-            let mut rest = if is_reverse {
-                self.range(&first, &last).reverse()
-            } else {
-                self.range(&first, &last)
-            };
             loop {
                 let (mut rows, end) = self.stored_page(tx, &rest, page_rows).await?;
-                let is_covered = |key: &[Value]| {
+                let is_covered = |key: &[u8]| {
                     end.as_deref()
                         .is_none_or(|end| if is_reverse { key >= end } else { key <= end })
                 };
                 while let Some((key, json)) = own.pop_if(|(key, _)| is_covered(key)) {
                     match json {
-                        Some(json) => rows.insert(key.into(), decode_row(&self.definition, json)?),
-                        None => rows.remove(key),
+                        Some(json) => rows.insert(key.clone().into(), json.clone()),
+                        None => rows.remove(&**key),
                     };
                 }
-                if visit_page(rows)?.is_break() {
+                let rows = rows.values().map(|json| decode_row(table, json));
+                if visit_page(rows.collect::<Result<_>>()?)?.is_break() {
                     return Ok(());
                 }
                 let Some(end) = end else { break };
-                rest = rest.after(self.encode(&end));
+                rest = rest.after(end);
                 page_rows = PAGE_ROWS_MAX.min(4 * page_rows);
                 // Rows in memory would never let a cancellation in.
                 tokio::task::yield_now().await;
@@ -194,26 +175,34 @@ impl Relation {
     }
 
     /// Without a row, it deletes the key.
-    pub(crate) fn write(&mut self, key: Key, row: Option<&[Value]>) -> Result<()> {
-        let key_bytes = self.encode(&key).len();
-        let json = row.map(|row| encode_row(&self.definition, row).into());
+    pub(crate) fn write(&mut self, key: StoredKey, row: Option<&[Value]>) -> Result<()> {
+        let json = row.map(|row| {
+            let mut json = Vec::with_capacity(MEMBER_BYTES_USUAL * row.len());
+            encode_row(&self.definition, row, &mut json);
+            json.into()
+        });
+        let key_bytes = key.len();
         let added = write_bytes(key_bytes, &json);
-        let old = self.writes.insert_cow(key.into(), json);
+        let old = self.writes.insert_cow(key, json);
         self.written_bytes -= old.map_or(0, |old| write_bytes(key_bytes, &old));
         self.count_written(added)
     }
 
     /// Faster than [`Self::write`], for rows with distinct keys.
-    pub(crate) fn write_many(&mut self, rows: &[Row]) -> Result<()> {
+    pub(crate) fn write_many(&mut self, keys: Vec<StoredKey>, rows: &[Row]) -> Result<()> {
+        let mut keys = keys.into_iter();
         for some in rows.chunks(MERGED_ROWS_MAX) {
-            let table = &self.definition;
-            let entries = some.iter().map(|row| (Arc::from(table.key_of(row)), row));
+            let mut buffer = Vec::with_capacity(MEMBER_BYTES_USUAL * some[0].len() * some.len());
+            let ends = Vec::from_iter(some.iter().map(|row| {
+                encode_row(&self.definition, row, &mut buffer);
+                buffer.len()
+            }));
+            buffer.shrink_to_fit();
+            let entries = split(buffer, ends).zip(&mut keys).map(|(json, key)| (key, Some(json)));
             let mut added = 0;
-            self.writes = self.writes.update_many(entries, |key: Arc<[Value]>, row, old| {
-                let key_bytes = encode_key(table, &key).len();
-                let json = Some(encode_row(table, row).into());
-                added += write_bytes(key_bytes, &json);
-                self.written_bytes -= old.map_or(0, |(_, old)| write_bytes(key_bytes, old));
+            self.writes = self.writes.update_many(entries, |key: StoredKey, json, old| {
+                added += write_bytes(key.len(), &json);
+                self.written_bytes -= old.map_or(0, |(_, old)| write_bytes(key.len(), old));
                 Some((key, json))
             });
             self.count_written(added)?;
@@ -221,7 +210,7 @@ impl Relation {
         Ok(())
     }
 
-    pub(crate) fn has_written(&self, key: &[Value]) -> bool {
+    pub(crate) fn has_written(&self, key: &StoredKey) -> bool {
         matches!(self.writes.get(key), Some(Some(_)))
     }
 
@@ -259,13 +248,8 @@ impl Relation {
                 table
             }
         };
-        for (key, json) in &self.writes {
-            match json {
-                Some(json) => tx.put(table, self.encode(key), json)?,
-                None => tx.delete(table, self.encode(key))?,
-            }
-        }
-        Ok(())
+        let rows = (&self.writes).into_iter().map(|(key, json)| (key.clone(), json.clone()));
+        Ok(tx.write_stored(table, rows)?)
     }
 
     /// Below feature level 5, a table keeps its key, so another takes its name.
@@ -298,28 +282,35 @@ impl Relation {
         encode_key(&self.definition, key)
     }
 
-    fn writes_between(&self, first: &[Value], last: &[Value]) -> Vec<(&[Value], &Option<Bytes>)> {
-        let later = self.writes.range(Arc::<[Value]>::from(first)..);
-        later
-            .map(|(key, json)| (&**key, json))
-            .take_while(|(key, _)| key[..last.len()] <= *last)
-            .collect()
+    fn writes_between(
+        &self,
+        first: &[Value],
+        last: &[Value],
+    ) -> Result<Vec<(&StoredKey, &Option<Bytes>)>> {
+        if self.writes.len() == 0 {
+            return Ok(Vec::new());
+        }
+        let last = self.definition.stored_prefix(last)?;
+        let later = self.writes.range(self.definition.stored_prefix(first)?..);
+        Ok(later.take_while(|(key, _)| **key <= last || key.starts_with(&last)).collect())
     }
 
-    /// With its last key, if more rows may follow.
+    /// `None` if none of its stored rows count.
+    fn stored_table(&self) -> Option<&Table> {
+        self.stored.as_ref().filter(|_| !self.is_truncated).map(|entry| &entry.table)
+    }
+
+    /// Rows by their stored keys, and the last key if more rows may follow.
     async fn stored_page(
         &self,
         tx: &Transaction,
         range: &Range,
         rows_max: usize,
-    ) -> Result<(BTreeMap<Key, Row>, Option<Key>)> {
-        let mut rows = Vec::new();
-        if let Some(entry) = self.stored.as_ref().filter(|_| !self.is_truncated) {
-            for (_, json) in tx.scan(&entry.table, range.clone().limit(rows_max)).await? {
-                let row = decode_row(&self.definition, &json)?;
-                rows.push((self.definition.key_of(&row), row));
-            }
-        }
+    ) -> Result<(BTreeMap<Bytes, Bytes>, Option<Bytes>)> {
+        let rows = match self.stored_table() {
+            Some(table) => tx.scan_stored(table, &range.clone().limit(rows_max)).await?,
+            None => Vec::new(),
+        };
         let end = rows.get(rows_max - 1).map(|(key, _)| key.clone());
         Ok((rows.into_iter().collect(), end))
     }
