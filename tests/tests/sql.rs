@@ -110,6 +110,27 @@ fn an_upsert_conflicts_only_if_it_needs_the_old_row() {
 }
 
 #[test]
+fn an_upsert_keeps_a_column_that_is_added_meanwhile() {
+    for options in [&[][..], &["--hold-feature-level", "4"]] {
+        let directory = tempfile::tempdir().unwrap();
+        let node = Node::start(&directory.path().join("node"), &[SMALL_FILES, options].concat());
+        let frontends = [(); 2].map(|()| Frontend::start(&node));
+        run(async {
+            let first = with_stock(&frontends[0]).await;
+            let second = frontends[1].connect().await;
+            let upsert = "BEGIN; INSERT INTO stock VALUES ('tea', 7) \
+                ON CONFLICT (sku) DO UPDATE SET amount = excluded.amount";
+            first.batch_execute(upsert).await.unwrap();
+            second.batch_execute("ALTER TABLE stock ADD price int").await.unwrap();
+            second.batch_execute("UPDATE stock SET price = 5").await.unwrap();
+            first.batch_execute("COMMIT").await.unwrap();
+            let row = second.query_one("SELECT amount, price FROM stock", &[]).await.unwrap();
+            assert_eq!((row.get(0), row.get(1)), (7, Some(5)), "{options:?}");
+        });
+    }
+}
+
+#[test]
 fn an_insert_finds_its_duplicates_among_dense_and_sparse_keys() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start(&directory.path().join("node"), SMALL_FILES);

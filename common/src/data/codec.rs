@@ -74,7 +74,7 @@ impl<'a> KeyCodec<'a> {
 }
 
 impl StoredKey {
-    /// A key that the cluster has returned, in a record or a row.
+    /// A key that is in its stored form already, such as that of a record or a row.
     #[must_use]
     pub const fn from_cluster(key: Bytes) -> Self {
         Self(key)

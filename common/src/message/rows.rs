@@ -178,11 +178,14 @@ impl RowQuery {
     /// # Errors
     /// [`Code::KeyTooLong`], or [`Code::Malformed`].
     pub fn check(&self) -> Result<(), Refusal> {
-        let bytes_max = if self.is_key() { FURTHER_KEYS_BYTES_MAX } else { 0 };
-        if self.further_keys.len() > bytes_max {
+        let bytes = self.further_keys.len();
+        if bytes > FURTHER_KEYS_BYTES_MAX {
             let detail =
-                format!("only a key takes further keys, of {FURTHER_KEYS_BYTES_MAX} bytes");
+                format!("the keys have {bytes} bytes; the limit is {FURTHER_KEYS_BYTES_MAX}");
             return Err(Refusal::new(Code::Malformed, detail));
+        }
+        if bytes > 0 && !self.is_key() {
+            return Err(Refusal::new(Code::Malformed, "a query of a range has no further keys"));
         }
         if self.end.iter().chain([&self.begin]).any(|key| key.len() > BOUND_BYTES_MAX) {
             return Err(Refusal::new(

@@ -251,7 +251,9 @@ impl<'a> Executor<'a> {
                 )
         };
         let changed = BTreeSet::from_iter(changes.iter().map(|(index, _)| *index));
-        changes.iter().all(is_excluded)
+        // Otherwise only a read would notice a column that is added meanwhile.
+        self.cx.tx.commit_checks_tables()
+            && changes.iter().all(is_excluded)
             && (0..table.columns.len())
                 .all(|index| changed.contains(&index) || is_same_anyway(&index))
     }

@@ -9,10 +9,7 @@ use super::{Key, json};
 use crate::error::{Error, Result, fail, unsupported};
 use crate::limits::{COLUMNS_MAX, PADDED_CHARS_MAX};
 use crate::syntax::parse_declaration;
-use crate::value::{Kind, Type, Value};
-
-/// For preallocation.
-const KEY_BYTES_USUAL: usize = 32;
+use crate::value::{Kind, Row, Type, Value};
 
 #[derive(Clone)]
 pub(crate) struct Definition {
@@ -138,18 +135,14 @@ impl Definition {
         self.key.iter().map(|at| row[*at].clone()).collect()
     }
 
-    /// Each row's key as the cluster stores it, which sorts alike. It is empty if a value is NULL.
-    pub(crate) fn stored_keys(&self, rows: &[impl AsRef<[Value]>]) -> Result<Vec<StoredKey>> {
-        let (mut text, mut stored) = (Vec::new(), Vec::with_capacity(KEY_BYTES_USUAL * rows.len()));
-        let mut ends = Vec::with_capacity(rows.len());
-        for row in rows {
-            let key = self.key.iter().map(|at| &row.as_ref()[*at]);
-            if !key.clone().any(Value::is_null) {
-                json::store_key(self, key, &mut text, &mut stored)?;
-            }
-            ends.push(stored.len());
-        }
-        Ok(json::split(stored, ends).map(StoredKey::from_cluster).collect())
+    /// Each row's key as the cluster stores it. It is empty if a value is NULL.
+    pub(crate) fn stored_keys(&self, rows: &[Row]) -> Result<Vec<StoredKey>> {
+        let mut buffers = Default::default();
+        let stored = rows.iter().map(|row| match self.key.iter().any(|at| row[*at].is_null()) {
+            true => Ok(StoredKey::default()),
+            false => json::store_key(self, self.key.iter().map(|at| &row[*at]), &mut buffers),
+        });
+        stored.collect()
     }
 
     pub(crate) fn stored_key(&self, row: &[Value]) -> Result<StoredKey> {
@@ -161,9 +154,7 @@ impl Definition {
         &self,
         values: impl IntoIterator<Item = &'a Value>,
     ) -> Result<StoredKey> {
-        let mut stored = Vec::with_capacity(KEY_BYTES_USUAL);
-        json::store_key(self, values, &mut Vec::new(), &mut stored)?;
-        Ok(StoredKey::from_cluster(stored.into()))
+        json::store_key(self, values, &mut Default::default())
     }
 
     pub(crate) fn check_not_null(&self, row: &[Value]) -> Result<()> {

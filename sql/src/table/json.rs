@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use millrace_client::gateway::{Literal, Value as Stored};
+use millrace_client::gateway::{Literal, StoredKey, Value as Stored};
 use millrace_client::{Bytes, DataType};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{Column, Definition};
 use crate::error::{Error, Result, fail, unsupported};
-use crate::value::{Coercion, Kind, Row, Type, Value, Zone};
+use crate::value::{Coercion, Kind, Row, Type, Value, Zone, without_padding};
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
@@ -27,13 +27,13 @@ pub(super) fn encode_key(table: &Definition, key: &[Value]) -> Vec<u8> {
     out
 }
 
-/// Appends the stored form of a key, or of its first values. `json` is a buffer to reuse.
+/// The stored form of a key, or of its first values. It reuses the buffers.
 pub(super) fn store_key<'a>(
     table: &Definition,
     key: impl IntoIterator<Item = &'a Value>,
-    json: &mut Vec<u8>,
-    out: &mut Vec<u8>,
-) -> Result<()> {
+    [json, out]: &mut [Vec<u8>; 2],
+) -> Result<StoredKey> {
+    out.clear();
     for (value, column) in key.into_iter().zip(&table.key) {
         json.clear();
         encode_in_key(table, *column, value, json);
@@ -43,21 +43,18 @@ pub(super) fn store_key<'a>(
             return Err(millrace_client::Error::new(refusal.code(), detail).into());
         }
     }
-    Ok(())
+    Ok(StoredKey::from_cluster(Bytes::copy_from_slice(out)))
 }
 
-pub(super) fn encode_row(table: &Definition, row: &[Value], out: &mut Vec<u8>) {
+/// `out` is a buffer to reuse.
+pub(super) fn encode_row(table: &Definition, row: &[Value], out: &mut Vec<u8>) -> Bytes {
+    out.clear();
     for (prefix, value) in table.member_prefixes.iter().zip(row) {
         out.extend_from_slice(prefix);
         encode(value, out);
     }
     out.push(b'}');
-}
-
-/// The pieces of a buffer, which they share.
-pub(super) fn split(buffer: Vec<u8>, ends: Vec<usize>) -> impl Iterator<Item = Bytes> {
-    let (buffer, mut start) = (Bytes::from(buffer), 0);
-    ends.into_iter().map(move |end| buffer.slice(core::mem::replace(&mut start, end)..end))
+    Bytes::copy_from_slice(out)
 }
 
 /// What precedes each column's value in a row.
@@ -97,7 +94,7 @@ fn encode_in_key(table: &Definition, column: usize, value: &Value, out: &mut Vec
         // A source stores its keys with their padding.
         Value::Char(text) if table.schema.source.is_some() => {
             let width = table.columns[column].of.limit.unwrap_or(0) as usize;
-            write(format!("{:width$}", text.trim_end_matches(' ')), out);
+            write(format!("{:width$}", without_padding(text)), out);
         }
         _ => encode(value, out),
     }
@@ -148,11 +145,6 @@ fn decode(json: &str, (stored, of): (&DataType, Type), is_written_key: bool) -> 
         .ok()
         .filter(|padded| *padded == value)
         .unwrap_or(value))
-}
-
-/// Faster than `trim_end_matches`, which decodes each character.
-fn without_padding(text: &str) -> &str {
-    &text[..text.bytes().rposition(|byte| byte != b' ').map_or(0, |last| last + 1)]
 }
 
 fn write(value: impl Serialize, out: &mut Vec<u8>) {

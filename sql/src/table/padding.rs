@@ -5,7 +5,7 @@
 
 use super::{Definition, Key};
 use crate::error::{Error, Result};
-use crate::value::Value;
+use crate::value::{Value, without_padding};
 
 /// Stored bounds that include all keys between two SQL bounds.
 pub(super) fn widen(table: &Definition, first: &[Value], last: &[Value]) -> [Key; 2] {
@@ -54,7 +54,7 @@ fn padded<'a>(
 
 /// It is not comparable with a `char`, and only to be encoded.
 fn unpadded(text: &str) -> Value {
-    Value::Text(text.trim_end_matches(' ').into())
+    Value::Text(without_padding(text).into())
 }
 
 const fn is_control(character: char) -> bool {

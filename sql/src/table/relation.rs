@@ -9,7 +9,7 @@ use millrace_client::gateway::StoredKey;
 use millrace_client::{Bytes, Code, Range, Table, Transaction};
 
 use super::catalog::Entry;
-use super::json::{decode_row, encode_key, encode_row, split};
+use super::json::{decode_row, encode_key, encode_row};
 use super::lookup::{distinct, stored_rows};
 use super::{Definition, Key, Selection, padding};
 use crate::error::{Result, check_limit};
@@ -18,8 +18,6 @@ use crate::memory::Reservation;
 use crate::value::{Row, Value};
 
 const PAGE_ROWS_MAX: usize = 4096;
-/// For preallocation.
-const MEMBER_BYTES_USUAL: usize = 24;
 /// The map's bulk update takes quadratic time.
 const MERGED_ROWS_MAX: usize = 256;
 /// During its commit, a row is also in the SDK's buffer and in the request.
@@ -87,6 +85,7 @@ impl Relation {
     ) -> Result<()> {
         let table = &*self.definition;
         let mut visit_page = |mut rows: Vec<Row>| -> Result<_> {
+            // Its `char` keys are stored with their padding, which sorts differently.
             if table.schema.source.is_some() {
                 rows.sort_by_cached_key(|row| table.key_of(row));
             }
@@ -176,11 +175,7 @@ impl Relation {
 
     /// Without a row, it deletes the key.
     pub(crate) fn write(&mut self, key: StoredKey, row: Option<&[Value]>) -> Result<()> {
-        let json = row.map(|row| {
-            let mut json = Vec::with_capacity(MEMBER_BYTES_USUAL * row.len());
-            encode_row(&self.definition, row, &mut json);
-            json.into()
-        });
+        let json = row.map(|row| encode_row(&self.definition, row, &mut row_buffer()));
         let key_bytes = key.len();
         let added = write_bytes(key_bytes, &json);
         let old = self.writes.insert_cow(key, json);
@@ -190,15 +185,10 @@ impl Relation {
 
     /// Faster than [`Self::write`], for rows with distinct keys.
     pub(crate) fn write_many(&mut self, keys: Vec<StoredKey>, rows: &[Row]) -> Result<()> {
-        let mut keys = keys.into_iter();
+        let (mut keys, mut buffer) = (keys.into_iter(), row_buffer());
         for some in rows.chunks(MERGED_ROWS_MAX) {
-            let mut buffer = Vec::with_capacity(MEMBER_BYTES_USUAL * some[0].len() * some.len());
-            let ends = Vec::from_iter(some.iter().map(|row| {
-                encode_row(&self.definition, row, &mut buffer);
-                buffer.len()
-            }));
-            buffer.shrink_to_fit();
-            let entries = split(buffer, ends).zip(&mut keys).map(|(json, key)| (key, Some(json)));
+            let encoded = some.iter().map(|row| encode_row(&self.definition, row, &mut buffer));
+            let entries = encoded.zip(&mut keys).map(|(json, key)| (key, Some(json)));
             let mut added = 0;
             self.writes = self.writes.update_many(entries, |key: StoredKey, json, old| {
                 added += write_bytes(key.len(), &json);
@@ -314,6 +304,11 @@ impl Relation {
         let end = rows.get(rows_max - 1).map(|(key, _)| key.clone());
         Ok((rows.into_iter().collect(), end))
     }
+}
+
+/// Large enough for most rows.
+fn row_buffer() -> Vec<u8> {
+    Vec::with_capacity(256)
 }
 
 fn write_bytes(key_bytes: usize, json: &Option<Bytes>) -> usize {

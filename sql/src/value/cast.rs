@@ -35,7 +35,7 @@ impl Value {
         let parse = |text: &str| Self::from_text(text, to, zone);
         Ok(match (self, to) {
             (Self::Null, _) => Self::Null,
-            (Self::Char(text), Kind::Text | Kind::Varchar) => parse(text.trim_end_matches(' '))?,
+            (Self::Char(text), Kind::Text | Kind::Varchar) => parse(super::without_padding(&text))?,
             (Self::Boolean(value), Kind::Integer) => Self::Integer(value.into()),
             (Self::Boolean(value), _) => parse(&value.to_string())?,
             (Self::Integer(number), Kind::Boolean) => Self::Boolean(number != 0),

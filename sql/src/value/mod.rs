@@ -77,7 +77,7 @@ impl Ord for Value {
             (Double(a), Double(b)) => floats(*a, *b),
             (Numeric(a), Numeric(b)) => a.cmp(b),
             (Text(a), Text(b)) => a.cmp(b),
-            (Char(a), Char(b)) => a.trim_end_matches(' ').cmp(b.trim_end_matches(' ')),
+            (Char(a), Char(b)) => without_padding(a).cmp(without_padding(b)),
             (Bytes(a), Bytes(b)) => a.cmp(b),
             (Date(a), Date(b)) => a.cmp(b),
             (Time(a), Time(b)) => a.cmp(b),
@@ -101,3 +101,8 @@ impl PartialEq for Value {
 }
 
 impl Eq for Value {}
+
+/// Faster than `trim_end_matches`, which decodes each character.
+pub(crate) fn without_padding(text: &str) -> &str {
+    &text[..text.bytes().rposition(|byte| byte != b' ').map_or(0, |last| last + 1)]
+}

@@ -91,6 +91,9 @@ fn large_rows_of_many_keys_come_in_several_responses() {
         let values = db.run(async |tx| tx.get_many(&table, &keys).await).await.unwrap();
         let lengths = Vec::from_iter(values.iter().map(|value| value.as_ref().map(Bytes::len)));
         assert_eq!(lengths, [Some(20_000), None, Some(20_000)].repeat(100));
+        let keys = [vec![b'x'; 60_000], b"~".to_vec()];
+        let values = db.run(async |tx| tx.snapshot().get_many(&table, &keys).await).await.unwrap();
+        assert_eq!(Vec::from_iter(values.iter().map(Option::is_some)), [false, true]);
     });
 }
 

@@ -142,7 +142,10 @@ fn a_large_table_gets_a_snapshot_only_if_that_frees_space() {
             assert_eq!(snapshot_rows().await, None);
         }
         write(0..5000).await;
-        while snapshot_rows().await != Some(10_000) {}
+        while snapshot_rows().await.is_none() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(snapshot_rows().await, Some(10_000));
     });
 }
 

@@ -176,6 +176,9 @@ impl Table {
             .iter_mut()
             .chain([&mut query.begin])
             .for_each(|bound| bound.truncate(BOUND_BYTES_MAX));
+        if !query.is_key() {
+            query.further_keys.clear();
+        }
         let (read, source) =
             (ReadRows::new(self.stream.id, version, query), lock(&db.0.row_source).clone());
         loop {

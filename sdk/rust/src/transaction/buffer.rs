@@ -20,7 +20,7 @@ use crate::{
 };
 
 const LOCK_PREFIX: &[u8] = b"l";
-/// Up to this size, a session goes by a transaction's ranges to decide whether it may join a batch.
+/// A session batches transactions up to this size by their declared ranges.
 const BATCHED_BYTES_MAX: usize = client::internal::MEMBER_BYTES_MAX as usize;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -267,7 +267,7 @@ impl Buffer {
         Self { read_version: self.read_version, reads: self.reads.clone(), ..Self::default() }
     }
 
-    /// The first of these reads, by their indexes, that it also writes.
+    /// The index of the first candidate read that the attempt also writes.
     pub(crate) fn first_written(
         &mut self,
         is_candidate: impl Fn(usize, &ConflictRange) -> bool,
@@ -326,8 +326,8 @@ impl Buffer {
                 request.write_point(key);
             }
         }
-        // A proxy adds the rows' ranges, unless it predates tables, and so typed ones. For a bulk write, it
-        // declares the whole table.
+        // Proxies add the rows' ranges, or the whole table for a bulk write. Those that predate tables do
+        // not, but they have no typed tables.
         if !self.writes_untyped_table && self.bytes > BATCHED_BYTES_MAX {
             room = 0;
         }

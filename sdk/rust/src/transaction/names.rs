@@ -57,6 +57,14 @@ impl Transaction {
         }
     }
 
+    /// Whether the commit conflicts with a change of the tables found so far, even without a read of their
+    /// rows. That needs feature level 5.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn commit_checks_tables(&self) -> bool {
+        lock(&self.attempt.names.0).entries.values().all(|entry| entry.conflict_key().is_some())
+    }
+
     /// Completes the result of [`Transaction::end`], so that its outcome rests on current names.
     pub(crate) async fn check_ended(&self, ended: Result<Buffer>, commits: bool) -> Result<Buffer> {
         let Attempt { db, names, .. } = &*self.attempt;
