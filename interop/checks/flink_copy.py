@@ -13,7 +13,7 @@ from interop.millrace import Millrace
 
 COLUMNS = "id BIGINT, n BIGINT, name STRING"
 SUMS = "SELECT COUNT(*), SUM(id), SUM(n), SUM(CHAR_LENGTH(name)) FROM "
-# The tables are compacted while their sums are read.
+# The tables may be compacted while their sums are read.
 AS_EVENTS = " /*+ OPTIONS('scan.insert-only' = '*', 'scan.consumer' = 'sums') */"
 
 

@@ -99,7 +99,7 @@ fn an_upsert_conflicts_only_if_it_needs_the_old_row() {
         for (change, conflict_count, left) in [
             ("amount = excluded.amount", 0, 7),
             ("sku = excluded.sku", 1, 6),
-            ("amount = excluded.amount WHERE stock.amount < 0", 2, 5),
+            ("amount = excluded.amount WHERE stock.amount > 0", 2, 7),
         ] {
             first.batch_execute(&format!("{upsert} {change} RETURNING 1")).await.unwrap();
             second.batch_execute(SALE).await.unwrap();

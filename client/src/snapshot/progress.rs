@@ -30,14 +30,19 @@ const LAG_FACTOR_MAX: u64 = 24;
 const BUSY_BYTES_MIN: u64 = 4 << 20;
 /// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
 const BUSY_FACTOR: u64 = 8;
-/// Up to so many times `dirty_bytes_min`, a snapshot is cheap enough to write without a survey.
-const UNSURVEYED_FACTOR: u64 = 16;
+/// In one pass, all unfinished surveys read this much together, so that the other tables do not wait.
+const SURVEYED_BYTES_MAX: u64 = 64 << 20;
+/// The same for each survey that begins or resumes.
+const FIRST_SURVEYED_BYTES_MAX: u64 = 4 << 20;
 
 /// One pass over all tables.
 pub(super) struct Pass<'a> {
     pub(super) handle: &'a SessionHandle,
     pub(super) settings: Compaction,
     pub(super) dirty_bytes_min: u64,
+    pub(super) unsurveyed_bytes_max: u64,
+    /// The surveys that earlier passes have left unfinished.
+    pub(super) survey_count: u64,
     pub(super) logs: &'a LogSpace,
     /// For the compactions of the other tables.
     pub(super) reserved_bytes: u64,
@@ -49,7 +54,8 @@ pub(super) struct Progress {
     snapshot: Snapshot,
     history: History,
     survey: Survey,
-    /// Whether that snapshot has freed much, so that the next needs no survey.
+    pub(super) is_surveying: bool,
+    /// The newest snapshot has freed much space, so the next one needs no survey.
     has_freed: bool,
     /// The survey has found too little garbage for a snapshot before so many bytes follow the last.
     postponed_bytes: u64,
@@ -211,6 +217,7 @@ impl Progress {
             self.has_freed = self.snapshot.record_count > 0
                 && added_count < taken_count - taken_count / GARBAGE_DIVISOR;
             self.survey = Survey::default();
+            self.is_surveying = false;
             self.postponed_bytes = 0;
             self.snapshot = snapshot;
             self.running = None;
@@ -235,13 +242,17 @@ impl Progress {
 
     async fn would_free_space(&mut self, pass: &Pass<'_>, state: &StreamState) -> bool {
         let input_bytes = input_bytes(state, &self.snapshot);
-        let is_small = input_bytes <= pass.dirty_bytes_min.saturating_mul(UNSURVEYED_FACTOR);
-        if is_small || self.has_freed || self.running.is_some() {
+        let is_decided = self.has_freed || self.running.is_some() || self.failures > 0;
+        if is_decided || input_bytes <= pass.unsurveyed_bytes_max {
             return true;
         }
-        let step =
-            self.survey.step(pass.handle, (state.stream, &self.snapshot), state.last_version);
-        match step.await {
+        let bytes_max = match self.is_surveying {
+            true => SURVEYED_BYTES_MAX / pass.survey_count.max(1),
+            false => FIRST_SURVEYED_BYTES_MAX,
+        };
+        let verdict = self.survey.step(pass.handle, state, &self.snapshot, bytes_max).await;
+        self.is_surveying = verdict == Ok(Verdict::Unfinished);
+        match verdict {
             // The compaction reports an error that lasts.
             Ok(Verdict::Garbage) | Err(_) => {
                 self.survey = Survey::default();

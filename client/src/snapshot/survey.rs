@@ -3,25 +3,24 @@
 use std::collections::BTreeMap;
 
 use common::internal::change::Change;
-use common::{Offset, StreamId, Version};
+use common::message::StreamState;
+use common::{Offset, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Snapshot;
 use crate::handle::SessionHandle;
 use crate::{Error, PullFrom, RecordRun};
 
-/// Half as many give an error of about 3 %.
+/// The sample has at least half as many keys, so the estimate is within about 3 %.
 const SAMPLED_KEYS_MAX: usize = 2048;
 /// A sampled row counts for at most so many mean records, because it stands for many others.
 const ROW_FACTOR_MAX: u64 = 16;
 /// A snapshot is worth writing if it frees this part.
 pub(super) const GARBAGE_DIVISOR: u64 = 4;
-/// What a version counts for beside its records: a snapshot joins small blocks, which are slow to read.
+/// Each version counts as this much garbage: small blocks are slow to read, and a snapshot joins them.
 const VERSION_BYTES: u64 = 1 << 10;
-/// Of one step, so that the other tables do not wait.
-const STEP_BYTES: u64 = 64 << 20;
 
-/// Of one snapshot and the records after it, as far as they were read.
+/// Covers one snapshot and the records after it, as far as they were read.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// In the snapshot.
@@ -44,21 +43,22 @@ pub(super) enum Verdict {
 }
 
 impl Survey {
-    /// Reads on, towards `through`.
+    /// Reads about `bytes_max` more of the table.
     pub(super) async fn step(
         &mut self,
         handle: &SessionHandle,
-        (table, snapshot): (StreamId, &Snapshot),
-        through: Version,
+        table: &StreamState,
+        snapshot: &Snapshot,
+        bytes_max: u64,
     ) -> Result<Verdict, Error> {
-        let end_bytes = self.bytes + STEP_BYTES;
+        let (end_bytes, through) = (self.bytes + bytes_max, table.last_version);
         while self.offset < snapshot.end_offset && self.bytes < end_bytes {
             let runs = snapshot.read(handle, self.offset).await?;
             self.offset = runs.last().map_or(snapshot.end_offset, RecordRun::end_offset);
             runs.iter().try_for_each(|run| self.observe(run))?;
         }
         self.position = self.position.max(snapshot.through);
-        let mut reader = handle.reader(PullFrom::after(vec![table], self.position)).await?;
+        let mut reader = handle.reader(PullFrom::after(vec![table.stream], self.position)).await?;
         while self.position < through && self.bytes < end_bytes {
             let pulled = reader.next(through).await?;
             for batch in &pulled.batches {

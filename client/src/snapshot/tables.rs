@@ -31,6 +31,9 @@ pub struct TableCompactor {
     /// values leave a quiet one. A table of N times 16 MiB waits N times as long, up to 24. Default: none.
     #[doc(hidden)]
     pub lag_max: Option<Duration>,
+    /// A larger table gets a snapshot only if that frees space. Default: 4 MiB.
+    #[doc(hidden)]
+    pub unsurveyed_bytes_max: u64,
     /// See [`Compaction::temporary_directory`].
     #[doc(hidden)]
     pub temporary_directory: Option<TemporaryDirectory>,
@@ -47,6 +50,7 @@ impl Default for TableCompactor {
             trim_delay: Duration::from_mins(1),
             tombstone_retention: Duration::from_hours(1),
             lag_max: None,
+            unsurveyed_bytes_max: 4 << 20,
             temporary_directory: None,
             space: LogSpace::default(),
             tables: BTreeMap::new(),
@@ -104,6 +108,8 @@ impl TableCompactor {
             handle,
             settings,
             dirty_bytes_min: self.dirty_bytes_min,
+            unsurveyed_bytes_max: self.unsurveyed_bytes_max,
+            survey_count: self.tables.values().filter(|of| of.is_surveying).count() as u64,
             logs: &self.space,
             reserved_bytes: self.tables.values().map(Progress::reserved_bytes).sum(),
         };

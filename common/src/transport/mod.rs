@@ -2,7 +2,7 @@
 //! three *lanes*, each an ordered sequence of frames. The diagram shows QUIC; `tcp` carries the same lanes in
 //! one byte stream.
 //!
-//! This is I/O code, which runs on a current-thread tokio runtime. It treats frames as opaque, except for the
+//! This is I/O code, which runs on tokio. It treats frames as opaque, except for the
 //! first four bytes, which hold the frame's length. The rest of the header belongs to [`wire`](crate::wire).
 //!
 //! ```text

@@ -18,7 +18,7 @@ use super::relay::Relay;
 
 /// TCP connections that start on the endpoint's thread although there are network threads.
 pub(super) const LOCAL_CONNECTIONS_MAX: usize = 16;
-/// Connections that stay on it for good: those over QUIC, and all beside an overflow thread.
+/// Connections that stay on that thread for good. They are QUIC's, and with an overflow thread also TCP's.
 pub(super) const FIXED_CONNECTIONS_MAX: usize = 256;
 /// The addresses that an endpoint remembers having dialed. Beyond that, it starts anew.
 const DIALED_ADDRESSES_MAX: usize = 1024;
@@ -66,7 +66,7 @@ impl NetworkThreads {
         Ok(started)
     }
 
-    /// How many there are.
+    /// How many there are, without an overflow thread.
     #[must_use]
     pub const fn count(&self) -> usize {
         if self.is_overflow { 0 } else { self.threads.len() }

@@ -104,7 +104,9 @@ impl Follower<'_> {
                     tick = db.clock().sleep(interval);
                     self.end_scans();
                     let old = db.clock().now().saturating_sub(self.shared.settings.history);
-                    self.store(self.is_trimmed_beyond_files(old).await.then_some(old)).await?;
+                    let compacted_at = self.table.borrow().compacted_at;
+                    let is_needed = self.rows().restart_needs_changes(compacted_at);
+                    self.store(is_needed.then_some(old)).await?;
                 }
                 Either::Right((
                     Either::Left(((update, priority_stream, catalog_version), _)),
@@ -191,8 +193,8 @@ impl Follower<'_> {
             self.rows().end_version();
         }
         let mut table = self.table.borrow_mut();
-        table.lag.has_backlog = bytes >= PULL_BYTES_MAX / 2;
         table.through = pulled.through;
+        table.set_backlog(bytes >= PULL_BYTES_MAX / 2);
         Ok(())
     }
 
@@ -204,7 +206,7 @@ impl Follower<'_> {
             self.rows().apply(run, &record, now)?;
             self.table.borrow_mut().lag.cost += write_cost(1, record.encoded.len() as u64);
             if self.rows().is_overfull(kept_bytes) {
-                self.table.borrow_mut().lag.has_backlog = true;
+                self.table.borrow_mut().set_backlog(true);
                 self.store(None).await?;
             }
         }
@@ -218,15 +220,6 @@ impl Follower<'_> {
     async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
         let store = || self.rows().store(arrived_before, self.shared.bytes_per_table());
         wait_for_room(self.shared, store).await
-    }
-
-    /// Whether a restart could no longer read a change again that is only in memory. Until then, files are
-    /// written by size alone: each merge of tiny ones would rewrite a large part of the table.
-    async fn is_trimmed_beyond_files(&self, arrived_before: Duration) -> bool {
-        let Some(oldest) = self.rows().oldest_change(arrived_before) else { return false };
-        let states = self.shared.db.session().describe_at(vec![self.id], Version::ZERO).await;
-        // The reader reports an error that lasts.
-        states.is_ok_and(|states| states.iter().any(|of| of.trimmed_through >= oldest))
     }
 
     /// Their files must not take the log's reserve.

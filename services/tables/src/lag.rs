@@ -53,13 +53,16 @@ impl LagMeter {
         self.backlog_since = Some(since);
         // Versions advance by about one each microsecond, but jump in a recovery.
         let behind = Duration::from_micros(latest.0.saturating_sub(through.0)).min(now - since);
+        let growth = 1.0 + GROWTH_PER_SECOND * seconds;
+        // A stuck follower applies nothing, so its speed shows only before and afterwards.
+        self.capacity = match (behind >= LAG_TARGET / 2, self.lagged_at) {
+            (false, None) => applied.max(self.capacity / growth),
+            (true, None) => applied.max(self.capacity),
+            (true, Some(_)) => (3.0 * self.capacity + applied) / 4.0,
+            (false, Some(_)) => applied.max(self.capacity * growth),
+        };
         if behind >= LAG_TARGET / 2 {
-            let earlier =
-                if self.lagged_at.replace(now).is_some() { self.capacity } else { applied };
-            self.capacity = (3.0 * earlier + applied) / 4.0;
-        } else {
-            // A follower that was stuck shows its speed only as it catches up.
-            self.capacity = applied.max(self.capacity * (1.0 + GROWTH_PER_SECOND * seconds));
+            self.lagged_at = Some(now);
         }
         self.lagged_at.take_if(|at| now > *at + FORGOTTEN_AFTER);
         let slowdown = behind.div_duration_f64(LAG_TARGET).clamp(1.0, SLOWDOWN_MAX);
@@ -85,12 +88,15 @@ fn the_rate_falls_with_the_lag_and_grows_until_it_is_forgotten() {
 
 #[test]
 fn a_follower_that_was_stuck_does_not_keep_the_lowest_rate() {
-    let mut meter = LagMeter::default();
-    let rates = [(1, 0, 0), (2, 1, 0), (3, 0, 40_000_000)].map(|(second, lag_s, cost)| {
-        meter.has_backlog = lag_s > 0;
-        meter.cost = cost;
-        let versions = (Version(1), Version(1 + lag_s * 1_000_000));
-        meter.sample(StreamId(16), Duration::from_secs(second), versions).map(|of| of.rate_max)
-    });
-    assert_eq!(rates, [None, Some(1 << 20), Some(40_000_000)]);
+    for costs in [[40_000_000, 0, 0], [0, 0, 48_000_000]] {
+        let mut meter = LagMeter::default();
+        let samples = [(1, 0), (2, 1), (3, 0)].into_iter().zip(costs);
+        let lags = Vec::from_iter(samples.map(|((second, lag_s), cost)| {
+            meter.has_backlog = lag_s > 0;
+            meter.cost = cost;
+            let versions = (Version(1), Version(1 + lag_s * 1_000_000));
+            meter.sample(StreamId(16), Duration::from_secs(second), versions)
+        }));
+        assert_eq!(lags[2].map(|of| of.rate_max), Some(48_000_000), "{costs:?}");
+    }
 }

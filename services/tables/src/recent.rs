@@ -75,10 +75,6 @@ impl RecentChanges {
         self.queue.front().map(|change| change.version)
     }
 
-    pub(crate) fn first_arrival(&self) -> Option<Duration> {
-        self.queue.front().map(|change| change.arrived)
-    }
-
     /// The key's last change through `at`.
     pub(crate) fn get(&mut self, key: &[u8], at: Version) -> Option<&Write> {
         self.update_index();

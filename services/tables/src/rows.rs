@@ -41,6 +41,8 @@ pub(crate) struct VersionedRows {
     pub(crate) floor: Version,
     /// A snapshot is being applied, so the engine cannot be resumed from.
     is_in_snapshot: bool,
+    /// Whether the engine can be resumed from.
+    has_state: bool,
     /// More of its records may follow.
     open_version: Option<Version>,
     recent: RecentChanges,
@@ -65,6 +67,7 @@ impl VersionedRows {
             state_prefix,
             floor: Version(floor.unwrap_or(0)),
             is_in_snapshot: false,
+            has_state: floor.is_some(),
             open_version: None,
             recent: RecentChanges::default(),
             empty_ranges: EmptyRanges::default(),
@@ -155,9 +158,10 @@ impl VersionedRows {
         self.recent.bytes() > 8 * kept_bytes
     }
 
-    /// The version of the oldest change in memory, if it has arrived before this time.
-    pub(crate) fn oldest_change(&self, arrived_before: Duration) -> Option<Version> {
-        self.recent.first_version().filter(|_| self.recent.first_arrival() < Some(arrived_before))
+    /// Whether a restart would have to load the whole table unless the changes in memory are stored.
+    /// Otherwise they wait until they fill it: each merge of tiny files rewrites much of the table.
+    pub(crate) fn restart_needs_changes(&self, compacted_at: Version) -> bool {
+        !self.has_state || self.recent.first_version().is_some_and(|first| first <= compacted_at)
     }
 
     /// Drops what an earlier attempt has applied.
@@ -192,6 +196,7 @@ impl VersionedRows {
                     self.recent.select_oldest(&mut self.floor, limit, arrived_before, kept_bytes);
                 if !writes.is_empty() {
                     writes.extend((!self.is_in_snapshot).then(|| self.state()));
+                    self.has_state = !self.is_in_snapshot && self.open_version != Some(self.floor);
                     self.engine.write(writes)?;
                 }
             }
@@ -238,6 +243,7 @@ impl VersionedRows {
         self.recent = RecentChanges::default();
         self.scans = PagedScans::default();
         self.floor = version;
+        self.has_state = false;
         self.engine.clear()
     }
 }

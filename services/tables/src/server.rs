@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::{Error, View, snapshot};
+use common::catalog::Catalog;
 use common::internal::Selector;
 use common::message::{ReadRows, Rows};
 use common::{Code, NodeId, StreamId, Version};
@@ -67,7 +68,7 @@ impl TableServer {
                     shared.db.clock().sleep(SIZE_CHECK_INTERVAL).await;
                     // While the cluster is unavailable, all tables stay.
                     let all = |_| Vec::from_iter(shared.tables.borrow().keys().copied());
-                    let large = shared.large_tables().await.unwrap_or_else(all);
+                    let large = shared.check_tables().await.unwrap_or_else(all);
                     large.into_iter().for_each(|table| server.keep(table));
                 }
             };
@@ -153,10 +154,32 @@ impl Shared {
         self.store.remove(id);
     }
 
+    /// Returns the [large tables](Self::large_tables).
+    async fn check_tables(&self) -> Result<Vec<StreamId>, Error> {
+        let selectors = vec![Selector::Tables, Selector::all_snapshots()];
+        let catalog = self.db.session().look_up(selectors).await?;
+        self.note_compactions(&catalog).await?;
+        self.large_tables(catalog).await
+    }
+
+    async fn note_compactions(&self, catalog: &Catalog) -> Result<(), Error> {
+        let with_store = |(id, table): (&StreamId, &Rc<RefCell<Table>>)| {
+            Some((catalog.snapshot_stream(*id)?, Rc::clone(table)))
+        };
+        let served = Vec::from_iter(self.tables.borrow().iter().filter_map(with_store));
+        for some in served.chunks(self.db.knobs().pull_streams_max as usize) {
+            let stores = some.iter().map(|(store, _)| *store).collect();
+            let states = self.db.session().describe_at(stores, Version::ZERO).await?;
+            for ((_, table), state) in some.iter().zip(states) {
+                table.borrow_mut().compacted_at = state.last_version;
+            }
+        }
+        Ok(())
+    }
+
     /// Of the tables that clients would read here, those that are not served or are halfway to being idle.
-    async fn large_tables(&self) -> Result<Vec<StreamId>, Error> {
+    async fn large_tables(&self, catalog: Catalog) -> Result<Vec<StreamId>, Error> {
         let (session, node) = (self.db.session(), self.settings.node);
-        let catalog = session.look_up(vec![Selector::Tables, Selector::all_snapshots()]).await?;
         let mut ids = Vec::from_iter(catalog.tables());
         let is_due = |table: &Rc<RefCell<Table>>| {
             table.borrow().needed_at + IDLE_MAX / 2 < self.db.clock().now()

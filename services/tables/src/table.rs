@@ -28,6 +28,8 @@ pub(crate) struct Table {
     pub(crate) through: Version,
     /// Below this version it is still catching up.
     pub(crate) loading_through: Version,
+    /// The last version of its snapshot stream. A trim up to about there follows within a minute.
+    pub(crate) compacted_at: Version,
     pub(crate) priority_stream: Option<StreamId>,
     /// See [`Rows::catalog_version`].
     pub(crate) catalog_version: Option<Version>,
@@ -50,6 +52,7 @@ impl Table {
             rows: None,
             through: Version::ZERO,
             loading_through: Version::ZERO,
+            compacted_at: Version::ZERO,
             priority_stream: None,
             catalog_version: None,
             is_typed: false,
@@ -74,6 +77,11 @@ impl Table {
         for waiting in core::mem::take(&mut self.waiting) {
             self.answer_or_wait(waiting, now);
         }
+    }
+
+    /// A load is no backlog: its writers have not caused it, and another node may serve them meanwhile.
+    pub(crate) fn set_backlog(&mut self, has_more: bool) {
+        self.lag.has_backlog = has_more && self.through >= self.loading_through;
     }
 
     /// The lowest version that a read waits for.

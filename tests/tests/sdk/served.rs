@@ -287,8 +287,7 @@ fn a_client_stops_replaying_a_busy_table_and_loads_it_again_once_it_is_quiet() {
             assert_eq!(read.memory_bytes(), 0);
         };
         keep_busy().await;
-        let each =
-            reader.run(async |tx| try_join_all([(); 650].map(|()| tx.get(&read, "7"))).await);
+        let each = reader.run(async |tx| try_join_all((0..650).map(|_| tx.get(&read, "7"))).await);
         assert_eq!(each.await.unwrap(), vec![Some(vec![29].into()); 650]);
         assert!(read.memory_bytes() > 0, "a transaction with many reads loads it");
         keep_busy().await;

@@ -17,8 +17,8 @@ pub(super) struct NetworkArgs {
     #[arg(long, value_name = "TRANSPORT", default_value = "quic")]
     #[arg(value_parser = PossibleValuesParser::new(["quic", "tcp"]).try_map(|s| s.parse::<Transport>()))]
     node_transport: Transport,
-    /// Threads for TCP connections and their encryption; 0 leaves them to the node's main thread (default:
-    /// the cores less two, at most 4).
+    /// Threads for connections and their encryption; 0 leaves the first 256 to the node's main thread
+    /// (default: the cores less two, at most 4).
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(..=256))]
     network_threads: Option<u16>,
     /// Threads for busy proxies; a standalone node runs a proxy for each. 0 leaves them to the main thread

@@ -23,8 +23,12 @@ final class PythonKeys extends RowDataSerializer {
     }
 
     static void install(Transformation<?> aggregate) {
-        var keys = (InternalTypeInfo<?>) ((OneInputTransformation<?, ?>) aggregate).getStateKeyType();
-        Fields.write(keys, "typeSerializer", new PythonKeys(keys.toRowType()));
+        var step = (OneInputTransformation<?, ?>) aggregate;
+        var type = ((InternalTypeInfo<?>) step.getStateKeyType()).toRowType();
+        // A copy, because all aggregates without a key share theirs.
+        var keys = InternalTypeInfo.of(type);
+        Fields.write(keys, "typeSerializer", new PythonKeys(type));
+        step.setStateKeyType(keys);
     }
 
     @Override
