@@ -3,6 +3,7 @@
 It also measures the longest pause of small commits beside each request, so run it on a quiet host.
 """
 
+import resource
 import subprocess
 import sys
 from collections.abc import Callable
@@ -15,8 +16,8 @@ from interop.millrace import Millrace
 from interop.sql.frontend import Frontend
 
 BUDGET_BYTES = 1_000_000_000
-# QUIC is below the limit, because the keep-alives of more clients would take two cores.
-CONNECTIONS = {"tcp": 7000, "quic": 2500}
+# Beside Kafka, TCP has a quarter of the open files. The keep-alives of more QUIC clients would take two cores.
+CONNECTIONS = {"tcp": min(7000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4 - 100), "quic": 2500}
 POLICY = """
 [principals.anonymous]
 monitor = true
