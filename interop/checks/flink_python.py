@@ -72,4 +72,4 @@ def check(context: Context) -> str:
     job.wait_until("the restart", marker.exists)
     session.execute("UPDATE orders SET n = 6 WHERE n = 5")
     await_total(26)
-    return f"Flink {context.options.flink}: the totals outlast {3 * TTL_SECONDS} s without input, and a restart"
+    return f"Flink {context.options.flink}: the totals outlast {3 * TTL_SECONDS} idle seconds and a restart"

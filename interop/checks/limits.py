@@ -16,7 +16,7 @@ from interop.millrace import Millrace
 from interop.sql.frontend import Frontend
 
 BUDGET_BYTES = 1_000_000_000
-# Beside Kafka, TCP has a quarter of the open files. The keep-alives of more QUIC clients would take two cores.
+# Beside Kafka, TCP has a quarter of the open files. More QUIC clients would keep two cores busy.
 CONNECTIONS = {"tcp": min(7000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4 - 100), "quic": 2500}
 POLICY = """
 [principals.anonymous]

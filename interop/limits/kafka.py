@@ -8,7 +8,7 @@ from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-def
 
 from interop.harness import HANG_SECONDS, expect
 from interop.millrace import Millrace
-from interop.wire import Connection, succeeded
+from interop.wire import Connection, Message, succeeded
 
 PARTITIONS = {"wide-0": 4096, "wide-1": 4096, "wide-2": 1807}
 RECORD_BYTES = 900_000
@@ -51,7 +51,7 @@ def transact(cluster: Millrace) -> None:
 def transact_in_bulk(cluster: Millrace) -> None:
     count = (3 << 30) // (RECORD_BYTES + 1000)
     settings = {"bootstrap.servers": cluster.bootstrap}
-    admin = AdminClient(settings)
+    admin = AdminClient({**settings})
     admin.create_topics([NewTopic("bulk", 1)])["bulk"].result()
     producer = Producer({**settings, "transactional.id": "bulk", "transaction.timeout.ms": 900_000})
     producer.init_transactions(HANG_SECONDS)
@@ -78,8 +78,8 @@ def join_group(cluster: Millrace) -> None:
         found = succeeded(any_node.call("FindCoordinator", key="crowd"))
         address = f"{found['host']}:{found['port']}"
         connections = [stack.enter_context(Connection(address)) for _ in range(MEMBERS)]
-        group = {"group_id": "crowd", "protocol_type": "connect"}
-        join = group | {"session_timeout_ms": 300_000, "rebalance_timeout_ms": 300_000}
+        join: Message = {"group_id": "crowd", "protocol_type": "connect"}
+        join |= {"session_timeout_ms": 300_000, "rebalance_timeout_ms": 300_000}
         join["protocols"] = [{"name": "any", "metadata": bytes(8000)}]
         ids = [of.call("JoinGroup", member_id="", **join)["member_id"] for of in connections]
         members = dict(zip(ids, connections, strict=True))
