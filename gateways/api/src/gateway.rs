@@ -21,7 +21,7 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The system caches the files of table readers too.
 const READER_CACHE_BYTES: usize = 2 << 20;
 const READER_FILES_BYTES_MAX: u64 = 16 << 30;
-const SNAPSHOT_BYTES_MAX: usize = 512 << 20;
+const VERSION_BYTES_MAX: usize = 512 << 20;
 /// A version stays readable for so many conflict windows.
 const HISTORY_WINDOWS: u64 = 6;
 /// Names that are cached.
@@ -52,7 +52,7 @@ impl Gateway {
         limits.table_bytes_max = TABLE_BYTES_MAX;
         limits.reader_cache_bytes = READER_CACHE_BYTES;
         limits.reader_files_bytes_max = READER_FILES_BYTES_MAX;
-        limits.snapshot_bytes_max = knobs.memory.share(SNAPSHOT_BYTES_MAX);
+        limits.version_bytes_max = knobs.memory.share(VERSION_BYTES_MAX);
         limits.history_versions = HISTORY_WINDOWS * knobs.life_versions;
         limits
     }

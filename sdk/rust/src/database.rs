@@ -52,9 +52,9 @@ pub struct Limits {
     /// The files of all table readers together. A reader whose file grows beyond that fails. Default: no
     /// limit.
     pub reader_files_bytes_max: u64,
-    /// The large versions that readers are collecting from snapshots. Later readers fail beyond it.
+    /// The large versions that readers hold. Later readers fail beyond it.
     #[doc(hidden)]
-    pub snapshot_bytes_max: usize,
+    pub version_bytes_max: usize,
     /// So many versions stay readable without an open transaction, memory permitting.
     #[doc(hidden)]
     pub history_versions: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(crate) new_ids: Mutex<NewIds>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) reader_files_bytes: AtomicU64,
-    pub(crate) snapshot_budget: Mutex<crate::consume::SnapshotBudget>,
+    pub(crate) version_budget: Mutex<crate::consume::VersionBudget>,
     pub(crate) row_source: Mutex<Option<RowSource>>,
 }
 
@@ -110,7 +110,7 @@ impl Database {
             new_ids: Mutex::default(),
             subscriptions: Subscriptions::default(),
             reader_files_bytes: AtomicU64::default(),
-            snapshot_budget: Mutex::default(),
+            version_budget: Mutex::default(),
             row_source: Mutex::default(),
         })))
     }
@@ -226,7 +226,7 @@ impl Default for Limits {
             table_replay_ratio_max: 8,
             reader_cache_bytes: 64 << 20,
             reader_files_bytes_max: u64::MAX,
-            snapshot_bytes_max: usize::MAX,
+            version_bytes_max: usize::MAX,
             history_versions: 0,
         }
     }

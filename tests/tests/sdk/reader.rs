@@ -494,7 +494,7 @@ fn of_the_readers_in_a_large_version_of_a_snapshot_the_later_ones_are_refused() 
         write.await.unwrap();
         compact_large(node);
         let mut limits = millrace_client::Limits::default();
-        limits.snapshot_bytes_max = 4 << 20;
+        limits.version_bytes_max = 4 << 20;
         let db = Database::on_client(node.client().await, limits).await.unwrap();
         let table = db.find("t").await.unwrap();
         let read = async || {
@@ -507,6 +507,24 @@ fn of_the_readers_in_a_large_version_of_a_snapshot_the_later_ones_are_refused() 
         let both = <[_; 2]>::from(tokio::join!(read(), read()));
         assert!(both.contains(&Ok(300)) && both.contains(&Err(Code::Overloaded)), "{both:?}");
         assert_eq!(read().await, Ok(300));
+    });
+}
+
+#[test]
+fn a_pull_holds_a_large_version_of_the_log_until_it_reads_on() {
+    with_node(async |node, db| {
+        let stream = db.stream("s").await.unwrap();
+        db.append(&stream, vec![0; 3 << 20]).await.unwrap();
+        let mut limits = millrace_client::Limits::default();
+        limits.version_bytes_max = 4 << 20;
+        let db = Database::on_client(node.client().await, limits).await.unwrap();
+        let stream = db.find("s").await.unwrap();
+        let pull = async || db.pull(&[&stream], PullOptions::new()).await.unwrap();
+        let mut first = pull().await;
+        assert!(first.next_batch().await.unwrap().is_some());
+        assert_eq!(code(pull().await.next_batch().await), Code::Overloaded);
+        assert!(first.next_batch().await.unwrap().is_none());
+        assert!(pull().await.next_batch().await.unwrap().is_some());
     });
 }
 

@@ -18,6 +18,7 @@ use super::positions::Positions;
 use super::prefix::created_under;
 use super::reset::check_catalog_record;
 use super::snapshots::Snapshots;
+use super::version_budget::Charge;
 use super::{Batch, OnDeletion};
 use crate::{Code, Error, Filter, Offset, Result, StreamId, Version, WallTime};
 
@@ -186,7 +187,8 @@ impl Delivery {
         let due = [annotated, reset, changed, self.end].into_iter().flatten().min();
         if let Some(version) = self.snapshots.next_version() {
             let mut batch = self.next_through(version.min(due.unwrap_or(version))).await?;
-            self.snapshots.fill(&self.cursors.db, &mut batch).await?;
+            let charge = Charge::new(&self.cursors.db, self.follower.charge.as_ref());
+            self.snapshots.fill(charge, &mut batch).await?;
             self.follower.typed.show_keys(&mut batch.records);
             batch.records.retain(|of| self.follower.selects(of, batch.commit_time));
             return Ok(batch);

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use super::changes::Changes;
 use super::oldest::{self, Oldest};
 use super::positions::Positions;
+use super::version_budget::Charge;
 use super::{Batch, OnDeletion, Start};
 use crate::schema::TypedTables;
 use crate::{
@@ -44,6 +45,8 @@ pub(super) struct Follower {
     offsets: BTreeMap<StreamId, Offset>,
     /// With the version at which further streams join it.
     reader: Option<(Reader, Version)>,
+    /// For the batches that it has returned last, until the next call.
+    pub(super) charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -70,6 +73,7 @@ impl Follower {
             round: None,
             offsets: BTreeMap::new(),
             reader: None,
+            charge: None,
         }
     }
 
@@ -89,6 +93,7 @@ impl Follower {
     /// Waits for records, or until the log is known through `want`. Dropping the future loses nothing.
     pub(super) fn next(&mut self, want: Option<Version>) -> BoxFuture<'_, Result<Vec<Batch>>> {
         Box::pin(async move {
+            self.charge = None;
             if self.reader.is_none() {
                 self.open(want.unwrap_or_default()).await?;
             }
@@ -102,6 +107,7 @@ impl Follower {
             };
             // After an error, the next call starts again from `through`.
             let pulled = pulled.inspect_err(|_| self.reader = None)?;
+            self.charge = Charge::of(&self.db, &pulled).inspect_err(|_| self.reader = None)?;
             let through = pulled.through.min(end);
             let (mut batches, mut offsets) = (Vec::new(), Vec::new());
             for batch in pulled.batches.iter().take_while(|batch| batch.version <= through) {

@@ -19,11 +19,11 @@ mod reader;
 mod reset;
 mod rewind;
 mod service;
-mod snapshot_budget;
 mod snapshots;
 mod subscribe;
 mod subscription;
 pub(crate) mod topics;
+mod version_budget;
 
 use std::sync::Arc;
 
@@ -35,9 +35,9 @@ pub use reader::{
     RowChange, TableCheckpointer, TableEvent, TablePosition, TableReader, TableReaderOptions,
 };
 pub use service::Service;
-pub(crate) use snapshot_budget::SnapshotBudget;
 pub use subscribe::SubscribeOptions;
 pub use subscription::{Checkpointer, Subscription};
+pub(crate) use version_budget::VersionBudget;
 
 use crate::{Delivered, Schema, StreamId, Version, WallTime};
 

@@ -6,7 +6,7 @@ use client::RecordRun;
 use client::snapshot::Chunks;
 
 use super::positions::Positions;
-use super::snapshot_budget::Charge;
+use super::version_budget::Charge;
 use super::{Batch, decoded_bytes};
 use crate::{Database, Delivered, Result, StreamId, Version};
 
@@ -39,8 +39,7 @@ impl Snapshots {
     }
 
     /// Moves the records of the batch's version into it.
-    pub(super) async fn fill(&mut self, db: &Database, batch: &mut Batch) -> Result<()> {
-        let mut charge = Charge::new(db);
+    pub(super) async fn fill(&mut self, mut charge: Charge, batch: &mut Batch) -> Result<()> {
         while let Some(entry) = self.0.first_entry().filter(|entry| entry.key().0 == batch.version)
         {
             let mut rest = entry.remove();
