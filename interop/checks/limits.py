@@ -62,9 +62,10 @@ def check(context: Context) -> str:
     reach = (str(cluster.authority.certificate), *cluster.native.values())
     programs = {name: CONNECT + native.PRELUDE + text for name, text in native.PROGRAMS.items()}
     steps: dict[str, Callable[[], object]] = {
+        # These come first, because each of their clients reads the whole catalog.
+        **{f"{over.upper()} connections": partial(connect, cluster, over) for over in CONNECTIONS},
         **{name: partial(run, *python, text, *reach) for name, text in programs.items()},
         "COPY": partial(copy, frontend),
-        **{f"{over.upper()} connections": partial(connect, cluster, over) for over in CONNECTIONS},
         "API items": partial(api.append_items, cluster),
         "an API range delete": partial(api.delete_range, cluster),
         "API table readers": partial(api.read_tables, cluster),
@@ -100,10 +101,9 @@ def longest_pause_ms(small: subprocess.Popen[bytes]) -> float:
 
 
 def connect(cluster: Millrace, transport: str) -> None:
-    """To the leader and a proxy alone, so that one host can run the clients beside the nodes."""
-    leader, count = cluster.leader(), CONNECTIONS[transport]
-    addresses = ",".join(f"{transport}://{cluster.native[node]}" for node in {leader, min(leader, 2)})
-    reach = (f"--connect={addresses}", "--no-discovery", "--tls-ca", cluster.authority.certificate)
+    """To one proxy alone, so that one host can run the clients beside the nodes."""
+    address, count = f"{transport}://{cluster.native[min(cluster.leader(), 2)]}", CONNECTIONS[transport]
+    reach = (f"--connect={address}", "--no-discovery", "--tls-ca", cluster.authority.certificate)
     load = (f"--clients={count}", f"--connections={count}", "--seconds=2")
     run(cluster.binary, "bench", "append", *reach, *load, seconds=600)
 

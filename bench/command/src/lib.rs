@@ -202,7 +202,7 @@ pub struct LoadArgs {
     /// Connections shared by the clients; at most one per client.
     #[arg(long, default_value_t = 4)]
     connections: usize,
-    /// Connects only to the given addresses, which must include the leader and the proxies.
+    /// Connects only to the given addresses, which must include a proxy.
     #[arg(long)]
     no_discovery: bool,
     /// Measured seconds per run.
