@@ -1,4 +1,4 @@
-//! Splits the rows that most writers produce, several times faster than a JSON parser: members in the
+//! Splits the rows that most writers produce without a JSON parser. They have their members in the
 //! schema's order, without spaces, escapes or exponents.
 
 use super::Column;
