@@ -23,6 +23,7 @@ use common::{
 use smallvec::SmallVec;
 
 use crate::admission::{Charge, lane_broken};
+use crate::blocks::Blocks;
 use crate::prepare::Prepared;
 use crate::push::Pushed;
 use crate::resolve::Resolution;
@@ -194,6 +195,7 @@ pub(crate) struct Batch {
     pub(crate) resolution: Option<Resolution>,
     /// Its push waits, because its version is too far ahead of the known committed version.
     pub(crate) is_held: bool,
+    pub(crate) blocks: Blocks,
     /// In Pushing, once its turn has come.
     pub(crate) pushed: Option<Pushed>,
 }
@@ -337,6 +339,7 @@ impl Proxy {
             deletions: None,
             resolution: None,
             is_held: false,
+            blocks: Blocks::Unbuilt,
             pushed: None,
         });
         self.ask_version(cx, &self.batches[self.batches.len() - 1]);

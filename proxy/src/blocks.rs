@@ -21,6 +21,7 @@
 //! at the index of its first transaction.
 
 mod compress;
+mod job;
 
 use std::collections::BTreeMap;
 
@@ -29,88 +30,121 @@ use common::catalog::Catalog;
 use common::internal::has_kafka_batches;
 use common::message::{CommitKind, PushBlock, SectionEntry};
 use common::record::{Op, SECTION_HEADER_BYTES, Section, encode_fields};
-use common::{Cx, Mark, Payload, StreamId};
+use common::{Knobs, Mark, StreamId};
 
 pub(crate) use self::compress::CompressedBlocks;
 use self::compress::{Body, Codec};
+pub(crate) use self::job::Blocks;
+pub use self::job::{BatchId, BlockJob, BuiltBlocks};
 use crate::batch::{Form, Transaction, with_indexes};
 
 /// The size of an id's record, for one section and without an owner.
 const ID_BYTES_USUAL: usize = 56;
 
+/// The sections of a batch, by stream. Making it takes no time for each record.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    streams: Vec<(StreamId, Block, Option<Codec>)>,
+    compressed: CompressedBlocks,
+}
+
+/// The blocks of a batch, ascending by stream.
+#[derive(Clone, Debug)]
+pub(crate) struct Built {
+    pub(crate) blocks: Vec<(PushBlock, Bytes)>,
+    pub(crate) marks: Vec<Mark>,
+}
+
 /// The sections of one stream, before they are copied together.
-#[derive(Default)]
-struct Block<'a> {
-    sections: Vec<([u8; SECTION_HEADER_BYTES], &'a [u8])>,
+#[derive(Debug, Default)]
+struct Block {
+    sections: Vec<([u8; SECTION_HEADER_BYTES], Bytes)>,
     /// Of the sections that came with some.
     kafka_batches: Vec<Bytes>,
     record_count: u32,
     bytes: usize,
 }
 
-/// Lays out the blocks of all transactions that have not failed, ascending by stream, and notes each
-/// section's ordinal in its transaction. Frees their payloads.
-pub(crate) fn assemble(
-    cx: &mut Cx<'_>,
-    catalog: &Catalog,
-    transactions: &mut [Transaction],
-) -> Vec<(PushBlock, Bytes)> {
-    let compressed = match transactions {
-        [Transaction { prepared: Some(of), failed: None, .. }] => core::mem::take(&mut of.blocks),
-        _ => CompressedBlocks::default(),
-    };
-    let payloads = transactions.iter_mut().map(|of| match of.failed {
-        None => core::mem::take(&mut of.request.payload),
-        Some(_) => Payload::new(),
-    });
-    let payloads = Vec::from_iter(payloads);
-    let payloads = Vec::from_iter(payloads.iter().map(Payload::to_slice));
-    let mut streams = BTreeMap::<StreamId, Block<'_>>::new();
-    let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
-    let (mut id_ranges, mut value) = (Vec::with_capacity(transactions.len()), Vec::new());
-    for ((index, transaction), payload) in with_indexes(transactions).zip(&payloads) {
-        if transaction.failed.is_some() {
-            continue;
-        }
-        let Transaction { request, form, ordinals, .. } = &mut *transaction;
-        ordinals.reserve(request.sections.len());
-        value.clear();
-        add_sections(
-            &mut streams,
-            index,
-            (&request.sections, payload),
-            form,
-            |section, ordinal| {
+impl Layout {
+    /// Takes the payloads of all transactions that have not failed, and notes each section's ordinal in its
+    /// transaction.
+    fn of(knobs: &Knobs, catalog: &Catalog, transactions: &mut [Transaction]) -> Self {
+        let compressed = match transactions {
+            [Transaction { prepared: Some(of), failed: None, .. }] => {
+                core::mem::take(&mut of.blocks)
+            }
+            _ => CompressedBlocks::default(),
+        };
+        let mut streams = BTreeMap::<StreamId, Block>::new();
+        let mut ids = BytesMut::with_capacity(transactions.len() * ID_BYTES_USUAL);
+        let mut value = Vec::new();
+        for (index, transaction) in with_indexes(transactions) {
+            let Transaction { request, form, ordinals, id_scope, failed: None, .. } = transaction
+            else {
+                continue;
+            };
+            let payload = core::mem::take(&mut request.payload).contiguous();
+            ordinals.reserve(request.sections.len());
+            value.clear();
+            let note_ordinal = |section: &SectionEntry, ordinal| {
                 ordinals.push(ordinal);
                 value.put_u64_le(section.stream.0);
                 value.put_u32_le(ordinal);
                 value.put_u32_le(section.record_count);
-            },
-        );
-        if let (Some(id), CommitKind::User) = (transaction.request.id, transaction.request.kind) {
-            let (start, headers) = (ids.len(), transaction.id_scope.to_headers());
-            encode_fields(&mut ids, Op::Put, None, (&id.0, &value), &headers);
-            id_ranges.push((index, start..ids.len()));
+            };
+            add_sections(&mut streams, index, (&request.sections, payload), form, note_ordinal);
+            if let (Some(id), CommitKind::User) = (request.id, request.kind) {
+                encode_fields(&mut ids, Op::Put, None, (&id.0, &value), &id_scope.to_headers());
+                streams.entry(StreamId::IDS).or_default().add(index, 1, ids.split().freeze());
+            }
         }
+        let with_codec = |(stream, block): (StreamId, Block)| {
+            let codec = Codec::of(knobs, catalog, stream, block.bytes);
+            (stream, block, codec)
+        };
+        Self { streams: streams.into_iter().map(with_codec).collect(), compressed }
     }
-    for (index, range) in id_ranges {
-        streams.entry(StreamId::IDS).or_default().add(index, 1, &ids[range]);
+
+    fn build(mut self, knobs: &Knobs) -> Built {
+        let plain = self.streams.iter().filter(|(.., codec)| codec.is_none());
+        let mut shared = BytesMut::with_capacity(plain.map(|(_, block, _)| block.bytes).sum());
+        let mut built = Built { blocks: Vec::with_capacity(self.streams.len()), marks: Vec::new() };
+        for (stream, block, codec) in self.streams {
+            let compress = |codec| self.compressed.take_or_compress(knobs, stream, (&block, codec));
+            let body = match codec.map(compress) {
+                None => block.copy_to(&mut shared),
+                Some(Body::Smaller(body)) => {
+                    built
+                        .marks
+                        .extend(has_kafka_batches(&body).then_some(Mark::KafkaBatchesStored));
+                    built.marks.push(Mark::BlockPacked);
+                    body
+                }
+                Some(Body::Raw(body)) => body,
+            };
+            let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");
+            let (record_count, checksum) = (block.record_count, crc32c::crc32c(&body));
+            built.blocks.push((PushBlock { stream, record_count, bytes, checksum }, body));
+        }
+        built
     }
-    lay_out(cx, catalog, &streams, compressed)
+
+    fn bytes(&self) -> u64 {
+        self.streams.iter().map(|(_, block, _)| block.bytes as u64).sum()
+    }
 }
 
 /// Adds the sections of the transaction at `index`, and reports each one's ordinal.
-fn add_sections<'a>(
-    streams: &mut BTreeMap<StreamId, Block<'a>>,
+fn add_sections(
+    streams: &mut BTreeMap<StreamId, Block>,
     index: u16,
-    (sections, mut payload): (&[SectionEntry], &'a [u8]),
+    (sections, mut payload): (&[SectionEntry], Bytes),
     form: &Form,
     mut note_ordinal: impl FnMut(&SectionEntry, u32),
 ) {
     for (number, section) in sections.iter().enumerate() {
-        let records = payload
-            .split_off(..section.bytes as usize)
-            .expect("admission control has checked the sections");
+        // Admission control has checked the sizes.
+        let records = payload.split_to(section.bytes as usize);
         let block = streams.entry(section.stream).or_default();
         note_ordinal(section, block.record_count);
         block.add(index + form.index_of(number), section.record_count, records);
@@ -119,45 +153,12 @@ fn add_sections<'a>(
     assert!(payload.is_empty(), "the sections of {index} are its payload");
 }
 
-fn lay_out(
-    cx: &mut Cx<'_>,
-    catalog: &Catalog,
-    streams: &BTreeMap<StreamId, Block<'_>>,
-    mut compressed: CompressedBlocks,
-) -> Vec<(PushBlock, Bytes)> {
-    let knobs = cx.knobs;
-    let plain = streams
-        .iter()
-        .filter(|(stream, block)| Codec::of(knobs, catalog, **stream, block.bytes).is_none());
-    let mut shared = BytesMut::with_capacity(plain.map(|(_, block)| block.bytes).sum());
-    let mut blocks = Vec::with_capacity(streams.len());
-    for (&stream, block) in streams {
-        let body = match Codec::of(knobs, catalog, stream, block.bytes) {
-            None => block.copy_to(&mut shared),
-            Some(codec) => match compressed.take_or_compress(knobs, stream, (block, codec)) {
-                Body::Smaller(body) => {
-                    if has_kafka_batches(&body) {
-                        cx.mark(Mark::KafkaBatchesStored);
-                    }
-                    cx.mark(Mark::BlockPacked);
-                    body
-                }
-                Body::Raw(body) => body,
-            },
-        };
-        let bytes = u32::try_from(body.len()).expect("a block below 4 GiB");
-        let (record_count, checksum) = (block.record_count, crc32c::crc32c(&body));
-        blocks.push((PushBlock { stream, record_count, bytes, checksum }, body));
-    }
-    blocks
-}
-
-impl<'a> Block<'a> {
-    fn add(&mut self, index: u16, record_count: u32, records: &'a [u8]) {
-        self.sections.push((Section::header(index, record_count, records.len()), records));
+impl Block {
+    fn add(&mut self, index: u16, record_count: u32, records: Bytes) {
         self.record_count =
             self.record_count.checked_add(record_count).expect("fewer than 2^32 records");
         self.bytes += SECTION_HEADER_BYTES + records.len();
+        self.sections.push((Section::header(index, record_count, records.len()), records));
     }
 
     /// In a buffer of its own, which the other blocks do not keep in memory.

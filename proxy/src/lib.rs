@@ -29,7 +29,7 @@
 //! | `cut` | Resolving: splitting a batch's ranges by key shard |
 //! | `resolve` | Resolving: combining the resolvers' verdicts |
 //! | `settle` | Resolving: reporting outcomes to the resolvers |
-//! | `blocks` | Pushing: encoding a batch as one block per stream |
+//! | `blocks` | Pushing: encoding a batch as one block per stream, on another thread if it is large |
 //! | `audit` | Pushing: the audit record, if the knob `audit` is set |
 //! | `push` | Pushing: sending the blocks, and tracking the log servers' durable versions |
 //! | `reply` | Replying: responding to clients and releasing their requests' memory |
@@ -124,6 +124,7 @@ use settle::Settlements;
 /// For the crates of this workspace. Any release may change it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::blocks::{BatchId, BlockJob, BuiltBlocks};
     pub use crate::catalog::server::CatalogServer;
     pub use crate::prepare::{Prepared, prepare, request_to_prepare};
     pub use crate::status::Contention;
@@ -157,6 +158,8 @@ pub struct Proxy {
     id_scope: IdScope,
     /// The checks of the request being handled, if another thread has made them.
     prepared: Option<Box<prepare::Prepared>>,
+    /// `None` if the shell runs no jobs.
+    block_job_bytes_min: Option<u64>,
     /// The recovery transaction's commit. It outlasts the leader's connection, unlike other outcomes: log
     /// servers would take a second version of the epoch as proof that it was published (I10).
     recovery_outcome: Option<CommitOutcome>,
@@ -217,6 +220,7 @@ impl Proxy {
             is_fenced: false,
             id_scope: IdScope::default(),
             prepared: None,
+            block_job_bytes_min: None,
             recovery_outcome: None,
             admission: AdmissionControl::default(),
             gathering: Gathering::default(),
@@ -286,6 +290,11 @@ impl Proxy {
             self.pump(cx);
         }
         self.prepared = None;
+        self.start_ready(cx);
+    }
+
+    /// Starts the work that waited for no batch in particular.
+    fn start_ready(&mut self, cx: &mut Cx<'_>) {
         self.review_delays(cx);
         self.answer_reservations(cx);
         self.close_ready(cx);

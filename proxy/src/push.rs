@@ -19,7 +19,7 @@ use common::{Cx, Endpoint, InjectedBug, Offset, Payload, StreamId, Time, Version
 
 use crate::Proxy;
 use crate::batch::{Pair, Phase};
-use crate::blocks::assemble;
+use crate::blocks::Built;
 
 /// The proxy's view of a log server.
 #[derive(Clone, Debug)]
@@ -103,7 +103,8 @@ impl Proxy {
             if is_held {
                 return;
             }
-            self.push(cx, place, pair);
+            let Some(built) = self.take_blocks(cx.knobs, place) else { return };
+            self.push(cx, place, pair, built);
         }
     }
 
@@ -113,8 +114,9 @@ impl Proxy {
             && pair.version > self.known_committed.plus(cx.knobs.life_versions)
     }
 
-    fn push(&mut self, cx: &mut Cx<'_>, place: usize, pair: Pair) {
-        let mut assembled = assemble(cx, self.catalog.get(), &mut self.batches[place].transactions);
+    fn push(&mut self, cx: &mut Cx<'_>, place: usize, pair: Pair, built: Built) {
+        let Built { blocks: mut assembled, marks } = built;
+        marks.into_iter().for_each(|mark| cx.mark(mark));
         if cx.knobs.audit != 0 {
             self.add_audit_block(cx, place, pair, &mut assembled);
         }

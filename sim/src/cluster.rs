@@ -10,11 +10,11 @@ use common::wire::Envelope;
 use common::{
     Endpoint, Epoch, Incarnation, Knobs, Message, NodeId, Peer, Prng, Role, Time, Timer, WallTime,
 };
+use node::Node;
 use node::internal::{
-    Action, Context, Input as NodeInput, catalog_snapshot, identify, identity, prepare,
-    request_to_prepare, resume_catalog, step as step_node,
+    Action, BlockJob, Context, Input as NodeInput, catalog_snapshot, identify, identity, prepare,
+    request_to_prepare, resume_catalog, step as step_node, use_block_jobs,
 };
-use node::{Node, ProxyJob};
 use sequencer::leader::Topology;
 
 use crate::archive::Reads;
@@ -27,10 +27,12 @@ use crate::services::Inbox;
 use crate::tasks::WAKE;
 use crate::workload::{Actor, FIRST_CLIENT, SharedHandle};
 
-/// Ends one of the running proxy jobs. A node has no timers of a client.
+/// Ends one of the running block jobs. A node has no timers of a client.
 const JOB_TIMER: TimerKey = TimerKey { role: Role::Client, epoch: Epoch::ZERO, timer: Timer(0) };
 const PREPARED_TIMER: TimerKey = TimerKey { timer: Timer(1), ..JOB_TIMER };
 const JOB_US_MAX: u64 = 200;
+/// Long enough for an epoch to end meanwhile.
+const SLOW_JOB_US_MAX: u64 = 10_000;
 /// Shorter steps are charged together, which saves events.
 const BUSY_NS_MIN: u64 = 500_000;
 
@@ -48,7 +50,7 @@ pub struct NodeProcess {
     node: Node,
     pub(crate) knobs: Knobs,
     out: Vec<Action>,
-    jobs: Vec<ProxyJob>,
+    jobs: Vec<BlockJob>,
     catalog_file: Option<CatalogFile>,
     lookups: Option<Inbox>,
     copy_file: Option<CopyFile>,
@@ -120,13 +122,14 @@ impl Spawn for Spawner {
         }
         let node = Node::new(me, topology.candidates.contains(&me.node).then_some(topology));
         let is_standalone = self.topology.nodes().len() == 1 && !self.may_grow;
-        let node = match is_standalone {
+        let mut node = match is_standalone {
             true => node,
             false => node.with_cluster_log(me.node).with_peers(self.topology.nodes()),
         };
-        // Proxies run as jobs never, always, or from a few open requests on.
-        let has_jobs = self.shared.borrow().has_batches_and_jobs() && rng.chance(2, 3);
-        let mut node = if has_jobs { node.with_proxy_jobs(rng.below(16 << 10)) } else { node };
+        // Jobs build no batch, every batch, or those of a few requests.
+        if self.shared.borrow().has_batches_and_jobs() && rng.chance(2, 3) {
+            use_block_jobs(&mut node, rng.below(2 << 10).saturating_sub(1 << 10));
+        }
         identify(&mut node, self.identities.at_start(me, &self.topology.nodes()));
         let copy_file = Some(self.identities.file(me.node));
         let catalog_file = Some(self.catalog_files.entry(me.node).or_default().clone());
@@ -313,9 +316,8 @@ impl NodeProcess {
             }
             Input::Timer(WAKE) => {}
             Input::Timer(JOB_TIMER) => {
-                let mut job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
-                job.run(knobs);
-                step_node(node, &mut s, NodeInput::ProxyJob(Box::new(job)));
+                let job = jobs.swap_remove(s.rng.below(jobs.len() as u64) as usize);
+                step_node(node, &mut s, NodeInput::Blocks(Box::new(job.run(knobs))));
                 is_timer_armed = false;
             }
             Input::Timer(TimerKey { role, epoch, timer }) => {
@@ -340,13 +342,14 @@ impl NodeProcess {
         }
         archive.iter().for_each(|reads| reads.run(node, &mut s));
         let earlier_count = s.out.len();
-        step_node(node, &mut s, NodeInput::DispatchProxyJobs);
+        step_node(node, &mut s, NodeInput::DispatchBlockJobs);
         for action in s.out.drain(earlier_count..) {
-            let Action::ProxyJob(job) = action else { unreachable!("{action:?}") };
+            let Action::BlockJob(job) = action else { unreachable!("{action:?}") };
             jobs.push(*job);
         }
         if !jobs.is_empty() && !is_timer_armed {
-            let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, JOB_US_MAX)));
+            let us_max = if s.rng.chance(1, 20) { SLOW_JOB_US_MAX } else { JOB_US_MAX };
+            let at = step.now.plus(core::time::Duration::from_micros(s.rng.between(1, us_max)));
             step.out.push(Effect::Arm { key: JOB_TIMER, at });
         }
         if let Some(at) = preparing.next_done_at().filter(|at| Some(*at) != armed_at) {
@@ -388,7 +391,7 @@ fn effect(output: Action, copy_file: Option<&CopyFile>) -> Option<Effect> {
             copy_file?.write(Some(*copy));
             return None;
         }
-        Action::Archive(..) | Action::ProxyJob(_) => unreachable!("taken at their dispatch"),
+        Action::Archive(..) | Action::BlockJob(_) => unreachable!("taken at their dispatch"),
     })
 }
 

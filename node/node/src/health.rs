@@ -70,7 +70,7 @@ impl Node {
         }
         self.connectivity = view;
         let shortage = self.replica_shortage();
-        for proxy in self.hosted.iter_mut().flat_map(|hosted| hosted.proxies.values_mut()) {
+        for proxy in self.proxies_mut() {
             proxy.set_replica_shortage(shortage.clone());
         }
     }

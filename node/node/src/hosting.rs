@@ -16,7 +16,6 @@ use sequencer::versions::Sequencer;
 
 use crate::identity::Identity;
 use crate::internal::{Action, Context};
-use crate::proxy_jobs::HostedProxy;
 use crate::routing::role_cx;
 use crate::{Hosted, Node};
 
@@ -250,8 +249,9 @@ impl Node {
                 hosted.sequencer.insert(Sequencer::new(plan)).start(&mut cx);
             }
             Role::Proxy(index) if !hosted.proxies.contains_key(&index) => {
-                let proxy = self.catalog.new_proxy(plan, index);
-                hosted.proxies.insert(index, HostedProxy::start(&mut cx, proxy));
+                let mut proxy = self.catalog.new_proxy(plan, index);
+                proxy.set_block_job_bytes_min(self.block_job_bytes_min);
+                hosted.proxies.entry(index).or_insert(proxy).start(&mut cx);
             }
             Role::Resolver(index) if !hosted.resolvers.contains_key(&index) => {
                 hosted.resolvers.entry(index).or_insert(Resolver::new(plan, index)).start(&mut cx);

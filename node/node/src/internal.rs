@@ -16,13 +16,15 @@ use common::{
     Time, WallTime,
 };
 
-pub use proxy::internal::{Prepared, SpaceReport, prepare, request_to_prepare};
+pub use proxy::internal::{
+    BlockJob, BuiltBlocks, Prepared, SpaceReport, prepare, request_to_prepare,
+};
 pub use sequencer::leader::LogSize;
 
 pub use crate::identity::{Identity, check_feature_level};
 pub use crate::overview::{Overview, POLICY_DIFFERS};
 pub use crate::report::status;
-use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
+use crate::{ArchiveRequestId, Node, TimerKey};
 
 /// The node's replica of the catalog, to be stored for [`resume_catalog`].
 #[must_use]
@@ -46,6 +48,17 @@ pub fn space(node: &Node, knobs: &Knobs) -> Option<::status::Space> {
 /// Saves a node that has not started yet from reading the whole catalog. Any snapshot is safe.
 pub fn resume_catalog(node: &mut Node, snapshot: CatalogSnapshot) {
     node.catalog.resume(snapshot);
+}
+
+/// Has a node that has not started yet make a job for each batch whose requests have `bytes_min`.
+pub const fn use_block_jobs(node: &mut Node, bytes_min: u64) {
+    node.block_job_bytes_min = Some(bytes_min);
+}
+
+/// The commits that the node's proxies have taken and not answered, without those that are held back.
+#[must_use]
+pub fn open_commit_count(node: &Node) -> usize {
+    node.proxies().map(|proxy| proxy.load().0).sum()
 }
 
 /// See [`logserver::LogServer::suspect_segments`].
@@ -100,7 +113,7 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
         Input::Archive(id, response) => node.with_log_server(s, |log_server, cx| {
             log_server.handle_archive_response(cx, id, response)
         }),
-        Input::ProxyJob(job) => node.handle_proxy_job(s, *job),
+        Input::Blocks(built) => node.finish_block_job(s, *built),
         Input::PeerDown(peer) => node.handle_peer_down(s, peer),
         Input::PeerDead(_) if s.knobs.plants.is_active(InjectedBug::DeathUnnoticed) => return,
         Input::PeerDead(peer) => {
@@ -132,9 +145,9 @@ pub fn step(node: &mut Node, s: &mut Context<'_>, input: Input) {
             }
             return;
         }
-        Input::DispatchProxyJobs => {
-            while let Some(job) = node.next_proxy_job(s) {
-                s.out.push(Action::ProxyJob(Box::new(job)));
+        Input::DispatchBlockJobs => {
+            while let Some(job) = node.take_block_job(s.knobs) {
+                s.out.push(Action::BlockJob(Box::new(job)));
             }
             return;
         }
@@ -157,8 +170,7 @@ pub enum Input {
     /// The value from a periodic read, which began after the previous one was passed in.
     RegisterProbe(Vec<u8>),
     Archive(ArchiveRequestId, Response),
-    /// A job that has run.
-    ProxyJob(Box<ProxyJob>),
+    Blocks(Box<BuiltBlocks>),
     /// The connection to a peer is gone.
     PeerDown(Peer),
     /// There is evidence that a peer's process has ended.
@@ -169,7 +181,7 @@ pub enum Input {
     WaitingForSpace(bool),
     /// Lets the log notice space that was freed or taken since it has created a file.
     MeasureSpace,
-    /// For proxies that are not running in a job, about once a second.
+    /// For the proxies, about once a second.
     Space(SpaceReport),
     /// Of the live nodes, about once a second.
     LogSizes(BTreeMap<NodeId, LogSize>),
@@ -179,8 +191,8 @@ pub enum Input {
     IdScope(Peer, IdScope),
     /// Follows a burst of inputs. Until then, queued requests can be cancelled or overtaken by urgent ones.
     DispatchArchiveRequests,
-    /// Follows a burst of inputs, so that one job has all of a proxy's events.
-    DispatchProxyJobs,
+    /// Follows a burst of inputs, after [`use_block_jobs`].
+    DispatchBlockJobs,
 }
 
 /// What the node needs from its shell.
@@ -197,8 +209,8 @@ pub enum Action {
     Register(RegisterRequest),
     /// Needs one [`Input::Archive`].
     Archive(ArchiveRequestId, Box<Request>),
-    /// Run it on any thread. Its proxy is missing from the status until [`Input::ProxyJob`] returns it.
-    ProxyJob(Box<ProxyJob>),
+    /// Run it on any thread. Needs one [`Input::Blocks`].
+    BlockJob(Box<BlockJob>),
     Halt(Halt),
     Note(Endpoint, Note),
     Mark(Mark),

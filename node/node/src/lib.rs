@@ -27,7 +27,7 @@ mod identity;
 #[doc(hidden)]
 pub mod internal;
 mod overview;
-mod proxy_jobs;
+mod proxies;
 mod readiness;
 mod register;
 mod released;
@@ -51,9 +51,8 @@ use sequencer::versions::Sequencer;
 
 pub use logserver::ArchiveRequestId;
 pub use proxy::LATENCY_BOUNDS_US;
-pub use proxy_jobs::ProxyJob;
 pub use readiness::{NotReady, Readiness};
-pub use released::{NodeEvent, NodeOutput, Surroundings};
+pub use released::{NodeEvent, NodeOutput, ProxyJob, Surroundings};
 pub use routing::request_of;
 
 /// A timer of one role of one epoch.
@@ -80,7 +79,7 @@ const CATALOG: Timer = Timer(2);
 struct Hosted {
     plan: EpochPlan,
     sequencer: Option<Sequencer>,
-    proxies: BTreeMap<u8, proxy_jobs::HostedProxy>,
+    proxies: BTreeMap<u8, Proxy>,
     resolvers: BTreeMap<u8, Resolver>,
     /// The generation is in the register.
     is_serving: bool,
@@ -94,8 +93,8 @@ pub struct Node {
     leader: Option<Leader>,
     hosted: Option<Hosted>,
     catalog: CatalogServer,
-    /// See [`Node::with_proxy_jobs`].
-    job_bytes_min: Option<u64>,
+    /// See [`internal::use_block_jobs`].
+    block_job_bytes_min: Option<u64>,
     /// Of the proxies of earlier epochs.
     earlier_commits: u64,
     local: VecDeque<Envelope>,
@@ -139,7 +138,7 @@ impl Node {
             leader: topology.map(Leader::new),
             hosted: None,
             catalog: CatalogServer::new(CATALOG),
-            job_bytes_min: None,
+            block_job_bytes_min: None,
             earlier_commits: 0,
             local: VecDeque::new(),
             outputs: Vec::new(),
@@ -240,7 +239,7 @@ impl Node {
         if let Some(hosted) = &self.hosted {
             hosted.plan.check();
             hosted.sequencer.iter().for_each(Sequencer::check);
-            self.present_proxies().for_each(Proxy::check);
+            self.proxies().for_each(Proxy::check);
             hosted.resolvers.values().for_each(Resolver::check);
         }
     }

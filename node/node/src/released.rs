@@ -10,8 +10,10 @@ use common::wire::Envelope;
 use common::{Endpoint, Halt, IdScope, Knobs, Mark, Note, Peer, Prng, Time, WallTime};
 use serde_json::Value;
 
-use crate::internal::{Action, Context, Input, status, step};
-use crate::{ArchiveRequestId, Node, ProxyJob, TimerKey};
+use crate::internal::{
+    Action, BlockJob, BuiltBlocks, Context, Input, status, step, use_block_jobs,
+};
+use crate::{ArchiveRequestId, Node, TimerKey};
 
 /// An input of a node.
 #[derive(Clone, Debug)]
@@ -72,7 +74,45 @@ pub struct Surroundings<'a> {
     pub out: &'a mut Vec<NodeOutput>,
 }
 
+/// Work of a proxy that can run on any thread: building the blocks of a batch.
+#[derive(Debug)]
+#[must_use = "the proxy waits for its job"]
+pub struct ProxyJob {
+    index: u8,
+    job: Option<BlockJob>,
+    built: Option<BuiltBlocks>,
+}
+
+impl ProxyJob {
+    /// The proxy's index in its epoch.
+    #[must_use]
+    pub const fn index(&self) -> u8 {
+        self.index
+    }
+
+    /// Does the work.
+    pub fn run(&mut self, knobs: &Knobs) {
+        if let Some(job) = self.job.take() {
+            self.built = Some(job.run(knobs));
+        }
+    }
+}
+
 impl Node {
+    /// Makes a job for each batch whose requests have `load_bytes_min`. The shell must then ask for the jobs
+    /// after its steps.
+    #[must_use]
+    pub const fn with_proxy_jobs(mut self, load_bytes_min: u64) -> Self {
+        use_block_jobs(&mut self, load_bytes_min);
+        self
+    }
+
+    /// Always false: `proxy_bytes_max` limits what waits for jobs.
+    #[must_use]
+    pub const fn has_proxy_backlog(&self) -> bool {
+        false
+    }
+
     /// Opens the log, and starts the heartbeats and the leader role. Call it once, before any step.
     pub fn start(&mut self, s: &mut Surroundings<'_>) {
         self.adapt(s, Input::Start);
@@ -121,14 +161,15 @@ impl Node {
         self.id_scopes.insert(client, scope);
     }
 
-    /// The next job, if any. Its proxy is missing from the status until the job is finished.
+    /// The next job, if any.
     pub fn take_proxy_job(&mut self, s: &mut Surroundings<'_>) -> Option<ProxyJob> {
-        self.next_proxy_job(&mut s.context(&mut Vec::new()))
+        let job = self.take_block_job(s.knobs)?;
+        Some(ProxyJob { index: job.batch().proxy, job: Some(job), built: None })
     }
 
-    /// Takes the proxy back from a job that has run, and carries out its outputs.
+    /// Takes the result of a job that has run.
     pub fn finish_proxy_job(&mut self, s: &mut Surroundings<'_>, job: ProxyJob) {
-        self.adapt(s, Input::ProxyJob(Box::new(job)));
+        self.adapt(s, Input::Blocks(Box::new(job.built.expect("the job has run"))));
     }
 
     /// The next request to the archive. Any step can add one, and each needs one response.
@@ -170,7 +211,7 @@ impl Node {
             Action::Mark(mark) => NodeOutput::Mark(mark),
             Action::Members(joined) => NodeOutput::Members(joined),
             Action::Store(_) => unreachable!("no adapter gives a node an identity"),
-            Action::Archive(..) | Action::ProxyJob(_) => unreachable!("no adapter dispatches"),
+            Action::Archive(..) | Action::BlockJob(_) => unreachable!("no adapter dispatches"),
         }));
     }
 }

@@ -33,7 +33,7 @@ pub fn status(node: &Node, now: Time) -> status::Status {
         plan: node.plan(),
         recovery: node.recovery(now),
         sequencer: node.sequencer(now),
-        proxies: node.proxies(now),
+        proxies: node.proxy_reports(now),
         resolvers: node.resolvers(),
         log: node.log(now),
         catalog: status::Catalog { streams, deleted_streams },
@@ -166,8 +166,8 @@ impl Node {
         })
     }
 
-    fn proxies(&self, now: Time) -> Vec<status::Proxy> {
-        let proxies = self.present_proxies();
+    fn proxy_reports(&self, now: Time) -> Vec<status::Proxy> {
+        let proxies = self.proxies();
         proxies
             .map(|proxy| {
                 let (status, contention) = (proxy.status(), proxy.contention());

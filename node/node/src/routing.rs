@@ -11,7 +11,6 @@ use proxy::internal::CatalogServer;
 use sequencer::leader::Leader;
 
 use crate::internal::{Action, Context};
-use crate::proxy_jobs::ProxyEvent;
 use crate::{CATALOG, CONTINUE, LOCAL_MESSAGES_MAX, Node, TimerKey};
 
 impl Node {
@@ -282,8 +281,9 @@ impl Node {
                         Event::Message { from, .. } => self.id_scopes.get(&from.peer()).copied(),
                         _ => None,
                     };
-                    let (scope, prepared) = (scope.unwrap_or_default(), self.prepared.take());
-                    proxy.step(&mut cx, ProxyEvent { event, scope, prepared }, self.job_bytes_min);
+                    proxy.set_id_scope(scope.unwrap_or_default());
+                    proxy.set_prepared(self.prepared.take());
+                    proxy.step(&mut cx, event);
                 }
             }
             Role::Resolver(index) => {

@@ -1,5 +1,5 @@
 //! Compresses blocks. Those of a large request are compressed in advance, beside its other
-//! [checks](crate::prepare), because that can take longer than the failure detector waits.
+//! [checks](crate::prepare), because later batches would wait for that.
 
 use std::collections::BTreeMap;
 
@@ -53,10 +53,10 @@ impl CompressedBlocks {
         if request.sections.iter().all(|of| Codec::of(knobs, catalog, of.stream, bytes).is_none()) {
             return Self::default();
         }
-        let payload = request.payload.to_slice();
+        let payload = request.payload.contiguous();
         let mut streams = BTreeMap::new();
-        add_sections(&mut streams, 0, (&request.sections, &payload), form, |_, _| {});
-        let compress = |(stream, block): (StreamId, Block<'_>)| {
+        add_sections(&mut streams, 0, (&request.sections, payload), form, |_, _| {});
+        let compress = |(stream, block): (StreamId, Block)| {
             let codec = Codec::of(knobs, catalog, stream, block.bytes)?;
             let body = codec.compress(knobs, &block);
             Some((stream, Compressed { codec, body }))
@@ -78,7 +78,7 @@ impl CompressedBlocks {
         &mut self,
         knobs: &Knobs,
         stream: StreamId,
-        (block, codec): (&Block<'_>, Codec),
+        (block, codec): (&Block, Codec),
     ) -> Body {
         match self.0.remove(&stream) {
             Some(known) if known.codec == codec => known.body,
@@ -103,7 +103,7 @@ impl Codec {
     }
 
     /// A large block of Kafka's batches keeps their compression instead.
-    fn compress(self, knobs: &Knobs, block: &Block<'_>) -> Body {
+    fn compress(self, knobs: &Knobs, block: &Block) -> Body {
         let raw = block.to_bytes();
         let keeps_batches = !block.kafka_batches.is_empty()
             && (1..=block.bytes as u64).contains(&knobs.kafka_block_bytes_min);

@@ -57,7 +57,7 @@ fn a_refusal_concerns_only_the_append_that_caused_it() {
 }
 
 #[test]
-fn busy_proxies_run_on_their_threads_and_store_each_append_once_over_a_kill() {
+fn large_batches_are_built_on_proxy_threads_and_store_each_append_once_over_a_kill() {
     let directory = tempfile::tempdir().unwrap();
     let threads = ["--proxy-threads", "2", "--network-threads", "1"];
     let mut node = Node::start(directory.path(), &[SMALL_FILES, &threads].concat());
@@ -77,7 +77,6 @@ fn busy_proxies_run_on_their_threads_and_store_each_append_once_over_a_kill() {
         let after = status(&node);
         assert!(after["proxy_threads"]["jobs"].as_u64().unwrap() > 0);
         assert!(after["counters"]["commits"].as_u64().unwrap() >= 3000);
-        assert_eq!(after["proxies"].as_array().unwrap().len(), 2);
 
         let restart = async {
             tokio::time::sleep(Duration::from_millis(5)).await;

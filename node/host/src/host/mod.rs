@@ -26,7 +26,6 @@ mod mesh;
 mod monitor;
 mod network;
 mod peers;
-mod proxy_threads;
 mod register;
 mod rejoin;
 mod released;

@@ -36,7 +36,7 @@ pub struct NetworkOptions {
     pub node_transport: Transport,
     /// Without it, the number follows from the cores.
     pub threads: Option<usize>,
-    /// Likewise, for busy proxies.
+    /// Likewise, for the blocks of large batches.
     pub proxy_threads: Option<usize>,
     /// The limit on connections of clients and nodes.
     pub connections_max: usize,

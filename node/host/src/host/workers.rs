@@ -27,14 +27,26 @@ pub(super) struct Size {
 impl<T: Send + 'static> Workers<T> {
     pub(super) fn new(bytes_max: u64) -> Self {
         let core_count = std::thread::available_parallelism().map_or(1, usize::from);
+        // With one, a request at the limit would delay all others.
+        Self::with_threads((core_count / 2).max(2), bytes_max)
+    }
+
+    pub(super) fn with_threads(threads_max: usize, bytes_max: u64) -> Self {
         Self {
-            // With one, a request at the limit would delay all others.
-            threads_max: (core_count / 2).max(2),
+            threads_max,
             bytes_max,
             waiting: VecDeque::new(),
             running: JoinSet::new(),
             used: Size::default(),
         }
+    }
+
+    pub(super) const fn threads_max(&self) -> usize {
+        self.threads_max
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.running.is_empty()
     }
 
     /// A lone job may have any size.

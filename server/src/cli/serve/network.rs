@@ -21,7 +21,7 @@ pub(super) struct NetworkArgs {
     /// (default: the cores less two, at most 4).
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(..=256))]
     network_threads: Option<u16>,
-    /// Threads for busy proxies; a standalone node runs a proxy for each. 0 leaves them to the main thread
+    /// Threads that build and compress the blocks of large batches; 0 leaves that to the main thread
     /// (default: one for every four cores beyond two, at most 4).
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u8).range(..=8))]
     proxy_threads: Option<u8>,

@@ -7,7 +7,7 @@ use common::message::{CommitRequest, Pulling, Refused};
 use common::transaction::{refused, request_bytes};
 use common::wire::Envelope;
 use common::{Endpoint, Knobs, Message, Refusal, RequestId};
-use node::internal::{Input, prepare};
+use node::internal::{BlockJob, BuiltBlocks, Input, prepare};
 
 use super::Shell;
 use crate::access::{Checker, Principal};
@@ -17,11 +17,15 @@ use crate::host::workers::{Size, Workers};
 
 /// Compressing more records for an earlier release takes over about 50 ms.
 const DOWNGRADED_BYTES_MAX: u64 = 8 << 20;
+/// The size from which a batch's blocks take longer to build than to hand over.
+pub(super) const BLOCK_JOB_BYTES_MIN: u64 = 32 << 10;
 
 /// Each kind of job has its own workers, so that neither readers nor refused callers delay a commit.
 pub(super) struct Jobs {
     permissions: Workers<Done>,
     commits: Workers<Done>,
+    blocks: Workers<Done>,
+    block_job_count: u64,
     responses: Workers<Done>,
     /// The pulls of those responses.
     downgrading: BTreeSet<(Endpoint, RequestId)>,
@@ -31,15 +35,18 @@ pub(super) struct Jobs {
 pub(super) enum Done {
     Permission(Request, Option<Lookup>),
     Prepared(Request),
+    Blocks(Box<BuiltBlocks>),
     /// With the response's announcement.
     Downgraded(Envelope, Pulling),
 }
 
 impl Jobs {
-    pub(super) fn new(knobs: &Knobs) -> Self {
+    pub(super) fn new(knobs: &Knobs, proxy_threads: usize) -> Self {
         Self {
             permissions: Workers::new(knobs.proxy_bytes_max / 2),
             commits: Workers::new(knobs.proxy_bytes_max),
+            blocks: Workers::with_threads(proxy_threads, knobs.proxy_bytes_max / 2),
+            block_job_count: 0,
             responses: Workers::new(knobs.proxy_bytes_max / 2),
             downgrading: BTreeSet::new(),
         }
@@ -49,11 +56,20 @@ impl Jobs {
     pub(super) async fn next(&mut self) -> Option<Done> {
         tokio::select! {
             biased;
+            Some(done) = self.blocks.next() => Some(done),
             Some(done) = self.commits.next() => Some(done),
             Some(done) = self.permissions.next() => Some(done),
             Some(done) = self.responses.next() => Some(done),
             else => None,
         }
+    }
+
+    pub(super) fn is_building_blocks(&self) -> bool {
+        self.blocks.is_running()
+    }
+
+    pub(super) const fn report(&self) -> status::ProxyThreads {
+        status::ProxyThreads { threads: self.blocks.threads_max(), jobs: self.block_job_count }
     }
 }
 
@@ -71,6 +87,7 @@ impl Shell {
                     self.step(Input::Prepared(envelope, checks.prepared.expect("it has a commit")));
                 }
             }
+            Done::Blocks(built) => self.step(Input::Blocks(built)),
             Done::Downgraded(envelope, pulling) => {
                 self.jobs.downgrading.remove(&(envelope.to, pulling.request));
                 self.has_sent = true;
@@ -111,6 +128,14 @@ impl Shell {
                 prepare(&knobs, &catalog, &request.envelope.message).map(Box::new);
             Done::Prepared(request)
         });
+    }
+
+    pub(super) fn build_blocks(&mut self, job: BlockJob) {
+        let knobs = self.machine.knobs().clone();
+        // The proxy has admitted the input.
+        let size = Size { input_bytes: 0, buffer_bytes: 2 * job.bytes() };
+        self.jobs.block_job_count += 1;
+        self.jobs.blocks.submit(size, move || Done::Blocks(Box::new(job.run(&knobs))));
     }
 
     /// Sends a message, unless a worker must first compress it for an earlier client.

@@ -5,7 +5,7 @@
 //!   disk thread --notify--> |  the loop: one task of one    | --ask-----> register thread
 //!   register   --answers--> |  current-thread runtime       | --try_send-> connections
 //!   sleep      -----------> |  inputs, then timers, actions |
-//!   proxy threads --jobs--> +-------------------------------+ --jobs----> proxy threads
+//!   workers    --results--> +-------------------------------+ --jobs----> workers
 //! ```
 //!
 //! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
@@ -49,7 +49,6 @@ use super::monitor::Monitor;
 use super::network::{NODE_DIAL_DEADLINE, Network};
 use super::peers::Peers;
 use super::process;
-use super::proxy_threads::ProxyThreads;
 use super::register::RegisterThread;
 use super::rejoin::RefusedNode;
 use super::reload::Loaded;
@@ -64,6 +63,8 @@ use crate::register::corruption;
 const EVENTS_PER_TURN: usize = 64;
 /// Timers that one turn fires before events get theirs.
 const TIMERS_PER_TURN: usize = 256;
+/// With so many open commits, the main thread gives its TCP connections to the network threads.
+const BUSY_COMMITS_MIN: usize = 32;
 /// A loop that keeps sending still receives this often.
 const POLL_INTERVAL_MAX: Duration = Duration::from_micros(500);
 /// How long a stop may take before the process ends anyway.
@@ -81,7 +82,6 @@ pub struct Shell {
     mesh: Option<Mesh>,
     watches: Watches,
     network: Network,
-    proxy_threads: ProxyThreads,
     decoder: Decoder,
     jobs: Jobs,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
@@ -162,9 +162,6 @@ impl Shell {
         self.step(Input::Start);
         let mut turn_began = Instant::now();
         loop {
-            while let Some(job) = self.proxy_threads.try_take() {
-                self.step(Input::ProxyJob(job));
-            }
             self.take_completions();
             self.take_events();
             // Answers leave before consumers are served, which a timer asks for; and what has come meanwhile
@@ -191,7 +188,8 @@ impl Shell {
             let idle_since = Instant::now();
             self.meters.note_step(idle_since, idle_since - turn_began);
             self.tick(idle_since);
-            self.start_proxy_jobs();
+            self.step(Input::DispatchBlockJobs);
+            self.network.endpoint().set_busy(self.is_busy());
             if self.services.archive.is_some() {
                 self.step(Input::DispatchArchiveRequests);
             }
@@ -222,7 +220,6 @@ impl Shell {
                 Some(done) = self.jobs.next() => Some(Woken::Worker(done)),
                 Some(event) = self.network.events.recv() => Some(Woken::Network(event)),
                 () = self.disk.completed() => None,
-                () = self.proxy_threads.finished(), if self.proxy_threads.is_running() => None,
                 () = std::future::ready(()), if has_work => None,
                 () = &mut alarm => None,
             };
@@ -379,28 +376,16 @@ impl Shell {
         self.credentials.replace(loaded, &self.network, self.mesh.as_mut(), services);
     }
 
-    fn start_proxy_jobs(&mut self) {
-        if self.proxy_threads.count() == 0 {
-            return;
-        }
-        if self.machine.node().has_proxy_backlog() {
-            self.await_proxy_jobs();
-        }
-        self.step(Input::DispatchProxyJobs);
-        self.network.endpoint().set_busy(self.proxy_threads.is_running());
-    }
-
-    fn await_proxy_jobs(&mut self) {
-        while let Some(job) = self.proxy_threads.take() {
-            self.step(Input::ProxyJob(job));
-        }
+    fn is_busy(&self) -> bool {
+        self.jobs.is_building_blocks()
+            || node::internal::open_commit_count(self.machine.node()) >= BUSY_COMMITS_MIN
     }
 
     /// Looks for work for a moment before the loop sleeps: with few clients, being woken again and again
     /// takes as long as the flushes. Whether there is any.
     async fn poll_for_work(&mut self, since: Instant) -> bool {
         while !self.has_work() {
-            if self.proxy_threads.is_running() || !self.idle.looks_on(since) {
+            if self.jobs.is_building_blocks() || !self.idle.looks_on(since) {
                 return false;
             }
             // The connections' tasks get their turn; if nothing came of it, whoever else wants the core.
@@ -529,7 +514,7 @@ impl Shell {
                     self.services.archive.as_ref().expect("requests are dispatched for it");
                 self.halt_on_error(archive.submit(id, *request));
             }
-            Action::ProxyJob(job) => self.proxy_threads.submit(job),
+            Action::BlockJob(job) => self.build_blocks(*job),
             Action::Halt(halt) => {
                 self.halt.get_or_insert(halt);
             }

@@ -39,7 +39,6 @@ impl Shell {
         // In this order, a register counts as reachable only once its value was checked.
         let register = self.register.as_ref().map(RegisterThread::report);
         self.take_register_probe();
-        self.await_proxy_jobs();
         let mut status = self.machine.report();
         status.space = node::internal::space(self.machine.node(), self.machine.knobs());
         status.memory = cli_support::memory::status(self.machine.knobs().memory);
@@ -53,7 +52,7 @@ impl Shell {
         status.cluster = self.mesh.as_ref().map(Mesh::report);
         self.monitor.report(&mut status);
         status.clock_ms = Some(clock_ms());
-        status.proxy_threads = self.proxy_threads.report();
+        status.proxy_threads = self.jobs.report();
         status.counters.log_lines_dropped = crate::stderr::dropped_count();
         status
     }

@@ -9,10 +9,11 @@ use anyhow::{Context, Result};
 use common::register::RegisterState;
 use common::{Peer, Prng};
 use node::Node;
-use node::internal::{Identity, identify, resume_catalog, suspect_segments};
+use node::internal::{Identity, identify, resume_catalog, suspect_segments, use_block_jobs};
 use sequencer::leader::Topology;
 
 use super::Shell;
+use super::large::{BLOCK_JOB_BYTES_MIN, Jobs};
 use crate::host::ages::AgesFile;
 use crate::host::catalog_file::CatalogFile;
 use crate::host::config::Config;
@@ -27,7 +28,6 @@ use crate::host::mesh::Mesh;
 use crate::host::monitor::Monitor;
 use crate::host::network::Network;
 use crate::host::peers::Peers;
-use crate::host::proxy_threads::{JOB_BYTES_MIN, ProxyThreads};
 use crate::host::register::RegisterThread;
 use crate::host::reload::Reloader;
 use crate::host::services::Services;
@@ -79,9 +79,11 @@ impl Shell {
         let monitor = Monitor::default();
         let services = Services::start(peer.node, config, ages, &credentials, &monitor, client)?;
 
-        let proxy_threads =
-            ProxyThreads::start(config.network.proxy_thread_count(), &config.knobs)?;
-        let mut node = new_node(peer, place, directory, proxy_threads.count())?;
+        let mut node = new_node(peer, place, directory)?;
+        let proxy_threads = config.network.proxy_thread_count();
+        if proxy_threads > 0 {
+            use_block_jobs(&mut node, BLOCK_JOB_BYTES_MIN);
+        }
         if let Some(archive) = &config.archive {
             node = node.with_archive(archive.budget_bytes);
         }
@@ -98,9 +100,8 @@ impl Shell {
             peers,
             watches: Default::default(),
             network,
-            proxy_threads,
             decoder,
-            jobs: super::large::Jobs::new(&config.knobs),
+            jobs: Jobs::new(&config.knobs, proxy_threads),
             register,
             services,
             catalog_file,
@@ -151,21 +152,12 @@ fn new_identity(config: &Config, copy: Option<RegisterState>) -> Identity {
     Identity::new(file, config.feature_level_max, settings::for_cluster(config), copy)
 }
 
-fn new_node(
-    peer: Peer,
-    place: Option<&Place>,
-    directory: &Path,
-    proxy_threads: usize,
-) -> Result<Node> {
-    let node = match place {
+fn new_node(peer: Peer, place: Option<&Place>, directory: &Path) -> Result<Node> {
+    Ok(match place {
         Some(place) => Node::new(peer, place.leads.clone())
             .with_cluster_log(id_in_log(directory, peer.node)?)
             .with_peers(place.nodes.iter().map(|known| known.id))
             .of_cluster(place.cluster.clone(), place.addresses()),
-        None => {
-            let proxies = vec![peer.node; proxy_threads.max(1)];
-            Node::new(peer, Some(Topology { proxies, ..Topology::single(peer.node) }))
-        }
-    };
-    Ok(if proxy_threads > 0 { node.with_proxy_jobs(JOB_BYTES_MIN) } else { node })
+        None => Node::new(peer, Some(Topology::single(peer.node))),
+    })
 }

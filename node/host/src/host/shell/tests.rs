@@ -30,7 +30,7 @@ async fn the_services_start_respond_and_stop() {
         let client = Client::connect([address.await.unwrap()], options).await.unwrap();
         let stream = client.create_stream("shop.orders").await.unwrap();
         let mut transaction = Transaction::new();
-        // Large enough for a proxy job.
+        // Large enough for a block job.
         transaction.append(stream, bytes::Bytes::from(vec![7; 256 << 10]));
         client.submit(transaction).await.await.unwrap();
         let table = r#"{"name": "shop.stock", "is_table": true}"#;
