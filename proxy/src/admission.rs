@@ -39,6 +39,7 @@
 //! client does use the evicted lane again, its requests wait for sequence number 0, which never arrives,
 //! until the client gives up on the lane. That costs time, but commits nothing out of order.
 
+use core::ops::RangeBounds;
 use std::collections::{BTreeMap, VecDeque};
 
 use common::message::{
@@ -543,22 +544,24 @@ impl Proxy {
     pub(crate) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: Peer) {
         self.reads.forget(peer);
         self.end_reservations_of(cx, peer);
-        let gone = self.admission.clients.iter_mut().filter(|(client, _)| client.peer() == peer);
-        for (_, state) in gone {
+        let senders = peer.endpoint(Role::Node)..=peer.endpoint(Role::Client);
+        for (_, state) in self.admission.clients.range_mut(senders.clone()) {
             state.is_gone = true;
             self.admission.outcome_bytes -= state.drop_settled();
         }
-        self.drop_unversioned(cx, |client| client.peer() == peer);
+        self.drop_unversioned(cx, senders.clone());
         self.uploads.forget(peer);
-        self.admission.clients.retain(|_, state| !(state.is_gone && state.pending.is_empty()));
+        let clients = &mut self.admission.clients;
+        clients.extract_if(senders, |_, state| state.pending.is_empty()).for_each(drop);
     }
 
     /// Refuses every transaction that is not in a batch yet.
     pub(crate) fn refuse_unversioned(&mut self, cx: &mut Cx<'_>) {
-        self.drop_unversioned(cx, |_| true);
+        self.drop_unversioned(cx, ..);
     }
 
-    fn drop_unversioned(&mut self, cx: &mut Cx<'_>, of: impl Fn(Endpoint) -> bool) {
+    fn drop_unversioned(&mut self, cx: &mut Cx<'_>, senders: impl RangeBounds<Endpoint>) {
+        let of = |sender| senders.contains(&sender);
         let mut dropped = self.take_from_gate(&of);
         let gathered = core::mem::take(&mut self.gathering.transactions);
         let (leaving, staying): (VecDeque<Transaction>, VecDeque<Transaction>) =
@@ -566,11 +569,9 @@ impl Proxy {
         self.gathering.transactions = staying;
         self.gathering.bytes -= leaving.iter().map(|gone| gone.charge.bytes()).sum::<u64>();
         dropped.extend(leaving);
-        for (client, state) in &mut self.admission.clients {
-            if of(*client) {
-                for lane in state.lanes.values_mut() {
-                    dropped.extend(core::mem::take(&mut lane.waiting).into_values());
-                }
+        for (_, state) in self.admission.clients.range_mut(senders) {
+            for lane in state.lanes.values_mut() {
+                dropped.extend(core::mem::take(&mut lane.waiting).into_values());
             }
         }
         for transaction in dropped {
