@@ -13,6 +13,7 @@ mod chunks;
 mod compact;
 pub(crate) mod deleted;
 mod format;
+mod garbage;
 mod head;
 mod history;
 mod index;
@@ -23,7 +24,6 @@ pub(crate) mod partitions;
 mod progress;
 mod selection;
 pub(crate) mod space;
-mod survey;
 pub(crate) mod table_reader;
 mod tables;
 pub(crate) mod tombstones;
@@ -206,10 +206,19 @@ impl Snapshot {
 struct Scan<'a> {
     handle: &'a SessionHandle,
     snapshot: &'a Snapshot,
-    offset: Offset,
     reader: Reader,
-    position: Version,
+    position: ScanPosition,
     through: Version,
+}
+
+/// What a [`Scan`] has returned. The default is its start.
+#[derive(Clone, Copy, Debug, Default)]
+struct ScanPosition {
+    /// In the snapshot.
+    offset: Offset,
+    /// In the stream.
+    version: Version,
+    next_offset: Offset,
 }
 
 impl<'a> Scan<'a> {
@@ -218,25 +227,38 @@ impl<'a> Scan<'a> {
         snapshot: &'a Snapshot,
         through: Version,
     ) -> Result<Self, Error> {
-        let (stream, position) = (snapshot.stream, snapshot.through);
-        let from = PullFrom::after(vec![stream], position).expect(stream, snapshot.end_offset);
-        let reader = handle.reader(from).await?;
-        Ok(Self { handle, snapshot, offset: Offset::ZERO, reader, position, through })
+        Self::resume(handle, snapshot, ScanPosition::default(), through).await
+    }
+
+    async fn resume(
+        handle: &'a SessionHandle,
+        snapshot: &'a Snapshot,
+        mut position: ScanPosition,
+        through: Version,
+    ) -> Result<Self, Error> {
+        position.version = position.version.max(snapshot.through);
+        position.next_offset = position.next_offset.max(snapshot.end_offset);
+        let from = PullFrom::after(vec![snapshot.stream], position.version);
+        let reader = handle.reader(from.expect(snapshot.stream, position.next_offset)).await?;
+        Ok(Self { handle, snapshot, reader, position, through })
     }
 
     async fn next(&mut self) -> Result<Option<Vec<RecordRun>>, Error> {
-        let runs = self.snapshot.read(self.handle, self.offset).await?;
+        let runs = self.snapshot.read(self.handle, self.position.offset).await?;
         if let Some(last) = runs.last() {
-            self.offset = last.end_offset();
+            self.position.offset = last.end_offset();
             return Ok(Some(runs));
         }
-        if self.position >= self.through {
+        if self.position.version >= self.through {
             return Ok(None);
         }
         let pulled = self.reader.next(self.through).await?;
-        self.position = pulled.through;
+        self.position.version = pulled.through.min(self.through);
         let batches = pulled.batches.iter().filter(|batch| batch.version <= self.through);
-        Ok(Some(batches.flat_map(|batch| batch.runs()).collect()))
+        let runs = Vec::from_iter(batches.flat_map(|batch| batch.runs()));
+        self.position.next_offset =
+            runs.last().map_or(self.position.next_offset, RecordRun::end_offset);
+        Ok(Some(runs))
     }
 }
 

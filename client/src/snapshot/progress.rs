@@ -8,9 +8,9 @@ use common::message::StreamState;
 use common::table::write_cost;
 use common::{Code, Offset, StreamId, Version};
 
+use super::garbage::{GARBAGE_DIVISOR, GarbageEstimate, Verdict};
 use super::history::History;
 use super::space::{FreeSpace, LogSpace, input_bytes, output_bytes_max};
-use super::survey::{GARBAGE_DIVISOR, Survey, Verdict};
 use super::{Compaction, Snapshot, bytes_from, compact};
 use crate::Error;
 use crate::handle::SessionHandle;
@@ -30,19 +30,19 @@ const LAG_FACTOR_MAX: u64 = 24;
 const BUSY_BYTES_MIN: u64 = 4 << 20;
 /// A busy table's next snapshot waits for so many times the last one's bytes: it could free no space yet.
 const BUSY_FACTOR: u64 = 8;
-/// In one pass, all unfinished surveys read this much together, so that the other tables do not wait.
-const SURVEYED_BYTES_MAX: u64 = 64 << 20;
-/// The same for each survey that begins or resumes.
-const FIRST_SURVEYED_BYTES_MAX: u64 = 4 << 20;
+/// In one pass, all unfinished estimates read this much together, so that the other tables do not wait.
+const ESTIMATE_BYTES_MAX: u64 = 64 << 20;
+/// The same for each estimate that begins or resumes.
+const FIRST_ESTIMATE_BYTES_MAX: u64 = 4 << 20;
 
 /// One pass over all tables.
 pub(super) struct Pass<'a> {
     pub(super) handle: &'a SessionHandle,
     pub(super) settings: Compaction,
     pub(super) dirty_bytes_min: u64,
-    pub(super) unsurveyed_bytes_max: u64,
-    /// The surveys that earlier passes have left unfinished.
-    pub(super) survey_count: u64,
+    pub(super) unestimated_bytes_max: u64,
+    /// The estimates that earlier passes have left unfinished.
+    pub(super) estimate_count: u64,
     pub(super) logs: &'a LogSpace,
     /// For the compactions of the other tables.
     pub(super) reserved_bytes: u64,
@@ -53,11 +53,11 @@ pub(super) struct Progress {
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
     history: History,
-    survey: Survey,
-    pub(super) is_surveying: bool,
-    /// The newest snapshot has freed much space, so the next one needs no survey.
+    estimate: GarbageEstimate,
+    pub(super) is_estimating: bool,
+    /// The newest snapshot has freed much space, so the next one needs no estimate.
     has_freed: bool,
-    /// The survey has found too little garbage for a snapshot before so many bytes follow the last.
+    /// The estimate has found too little garbage for a snapshot before so many bytes follow the last.
     postponed_bytes: u64,
     /// The table's last version when it was first seen to have records after that snapshot.
     dirty_since: Version,
@@ -216,8 +216,8 @@ impl Progress {
             let added_count = snapshot.record_count.saturating_sub(self.snapshot.record_count);
             self.has_freed = self.snapshot.record_count > 0
                 && added_count < taken_count - taken_count / GARBAGE_DIVISOR;
-            self.survey = Survey::default();
-            self.is_surveying = false;
+            self.estimate = GarbageEstimate::default();
+            self.is_estimating = false;
             self.postponed_bytes = 0;
             self.snapshot = snapshot;
             self.running = None;
@@ -243,19 +243,19 @@ impl Progress {
     async fn would_free_space(&mut self, pass: &Pass<'_>, state: &StreamState) -> bool {
         let input_bytes = input_bytes(state, &self.snapshot);
         let is_decided = self.has_freed || self.running.is_some() || self.failures > 0;
-        if is_decided || input_bytes <= pass.unsurveyed_bytes_max {
+        if is_decided || input_bytes <= pass.unestimated_bytes_max {
             return true;
         }
-        let bytes_max = match self.is_surveying {
-            true => SURVEYED_BYTES_MAX / pass.survey_count.max(1),
-            false => FIRST_SURVEYED_BYTES_MAX,
+        let bytes_max = match self.is_estimating {
+            true => ESTIMATE_BYTES_MAX / pass.estimate_count.max(1),
+            false => FIRST_ESTIMATE_BYTES_MAX,
         };
-        let verdict = self.survey.step(pass.handle, state, &self.snapshot, bytes_max).await;
-        self.is_surveying = verdict == Ok(Verdict::Unfinished);
+        let verdict = self.estimate.step(pass.handle, state, &self.snapshot, bytes_max).await;
+        self.is_estimating = verdict == Ok(Verdict::Unfinished);
         match verdict {
             // The compaction reports an error that lasts.
             Ok(Verdict::Garbage) | Err(_) => {
-                self.survey = Survey::default();
+                self.estimate = GarbageEstimate::default();
                 return true;
             }
             Ok(Verdict::Unfinished) => {}

@@ -33,7 +33,7 @@ pub struct TableCompactor {
     pub lag_max: Option<Duration>,
     /// A larger table gets a snapshot only if that frees space. Default: 4 MiB.
     #[doc(hidden)]
-    pub unsurveyed_bytes_max: u64,
+    pub unestimated_bytes_max: u64,
     /// See [`Compaction::temporary_directory`].
     #[doc(hidden)]
     pub temporary_directory: Option<TemporaryDirectory>,
@@ -50,7 +50,7 @@ impl Default for TableCompactor {
             trim_delay: Duration::from_mins(1),
             tombstone_retention: Duration::from_hours(1),
             lag_max: None,
-            unsurveyed_bytes_max: 4 << 20,
+            unestimated_bytes_max: 4 << 20,
             temporary_directory: None,
             space: LogSpace::default(),
             tables: BTreeMap::new(),
@@ -108,8 +108,8 @@ impl TableCompactor {
             handle,
             settings,
             dirty_bytes_min: self.dirty_bytes_min,
-            unsurveyed_bytes_max: self.unsurveyed_bytes_max,
-            survey_count: self.tables.values().filter(|of| of.is_surveying).count() as u64,
+            unestimated_bytes_max: self.unestimated_bytes_max,
+            estimate_count: self.tables.values().filter(|of| of.is_estimating).count() as u64,
             logs: &self.space,
             reserved_bytes: self.tables.values().map(Progress::reserved_bytes).sum(),
         };

@@ -213,7 +213,7 @@ impl Application {
         let (mut compactor, mut expirer) =
             (TableCompactor::default(), ::tables::Expirer::default());
         compactor.dirty_bytes_min = 0;
-        compactor.unsurveyed_bytes_max = 0;
+        compactor.unestimated_bytes_max = 0;
         (compactor.trim_delay, compactor.tombstone_retention) = (self.ticks(20), self.ticks(50));
         while !self.workload.have_all_reached(Phase::Written) {
             self.pause(30).await;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use common::internal::change::Change;
 use common::message::StreamState;
-use common::{Offset, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Snapshot;
+use super::{Scan, ScanPosition, Snapshot};
 use crate::handle::SessionHandle;
-use crate::{Error, PullFrom, RecordRun};
+use crate::{Error, RecordRun};
 
 /// The sample has at least half as many keys, so the estimate is within about 3 %.
 const SAMPLED_KEYS_MAX: usize = 2048;
@@ -22,11 +21,8 @@ const VERSION_BYTES: u64 = 1 << 10;
 
 /// Covers one snapshot and the records after it, as far as they were read.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
-    /// In the snapshot.
-    offset: Offset,
-    /// In the stream.
-    position: Version,
+pub(super) struct GarbageEstimate {
+    position: ScanPosition,
     record_count: u64,
     bytes: u64,
     /// The size of each row whose key's hash begins with `zero_bits` zeros.
@@ -42,7 +38,7 @@ pub(super) enum Verdict {
     MostlyRows,
 }
 
-impl Survey {
+impl GarbageEstimate {
     /// Reads about `bytes_max` more of the table.
     pub(super) async fn step(
         &mut self,
@@ -51,27 +47,21 @@ impl Survey {
         snapshot: &Snapshot,
         bytes_max: u64,
     ) -> Result<Verdict, Error> {
-        let (end_bytes, through) = (self.bytes + bytes_max, table.last_version);
-        while self.offset < snapshot.end_offset && self.bytes < end_bytes {
-            let runs = snapshot.read(handle, self.offset).await?;
-            self.offset = runs.last().map_or(snapshot.end_offset, RecordRun::end_offset);
+        let end_bytes = self.bytes + bytes_max;
+        let mut scan = Scan::resume(handle, snapshot, self.position, table.last_version).await?;
+        let mut verdict = Verdict::Unfinished;
+        while self.bytes < end_bytes {
+            let Some(runs) = scan.next().await? else {
+                verdict = Verdict::MostlyRows;
+                break;
+            };
+            let logged = runs.chunk_by(|a, b| a.position.version == b.position.version);
+            let logged = logged.filter(|of| of[0].position.version > snapshot.through);
+            self.bytes += VERSION_BYTES * logged.count() as u64;
             runs.iter().try_for_each(|run| self.observe(run))?;
+            self.position = scan.position;
         }
-        self.position = self.position.max(snapshot.through);
-        let mut reader = handle.reader(PullFrom::after(vec![table.stream], self.position)).await?;
-        while self.position < through && self.bytes < end_bytes {
-            let pulled = reader.next(through).await?;
-            for batch in &pulled.batches {
-                self.bytes += VERSION_BYTES;
-                batch.runs().try_for_each(|run| self.observe(&run))?;
-            }
-            self.position = pulled.through;
-        }
-        Ok(match self.position < through {
-            _ if self.has_garbage() => Verdict::Garbage,
-            true => Verdict::Unfinished,
-            false => Verdict::MostlyRows,
-        })
+        Ok(if self.has_garbage() { Verdict::Garbage } else { verdict })
     }
 
     fn observe(&mut self, run: &RecordRun) -> Result<(), Error> {
@@ -119,13 +109,13 @@ mod tests {
     const ROWS: u32 = 100_000;
 
     fn has_garbage_after(later: impl IntoIterator<Item = Record>) -> bool {
-        let (mut survey, mut encoded) = (Survey::default(), bytes::BytesMut::new());
+        let (mut estimate, mut encoded) = (GarbageEstimate::default(), bytes::BytesMut::new());
         (0..ROWS).map(put).chain(later).for_each(|record| record.encode(&mut encoded));
         for record in borrowed_records(&encoded).flatten() {
-            survey.apply(&Change::of(&record), record.encoded.len() as u64);
+            estimate.apply(&Change::of(&record), record.encoded.len() as u64);
         }
-        assert!(survey.sample.len() <= SAMPLED_KEYS_MAX);
-        survey.has_garbage()
+        assert!(estimate.sample.len() <= SAMPLED_KEYS_MAX);
+        estimate.has_garbage()
     }
 
     fn put(key: u32) -> Record {
