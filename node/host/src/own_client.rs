@@ -48,6 +48,7 @@ impl OwnClient {
         options.knobs.sparse_streams_min = knobs.sparse_streams_min;
         options.knobs.ledger_records_max = knobs.ledger_records_max;
         options.knobs.memory = knobs.memory;
+        options.quic.inbound_bytes_max = knobs.memory.share(options.quic.inbound_bytes_max);
         Self { addresses, options, client: OnceCell::new(), catalog: NodeCatalog::default() }
     }
 
