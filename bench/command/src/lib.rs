@@ -219,14 +219,11 @@ pub struct LoadArgs {
 impl LoadArgs {
     /// The connections that `clients` share.
     async fn open(&self, connect: &ConnectArgs, clients: usize) -> Result<Vec<Client>> {
-        let mut opened = Vec::new();
-        for _ in 0..self.connections.clamp(1, clients) {
-            opened.push(match self.no_discovery {
-                true => connect.open_named().await?,
-                false => connect.open().await?,
-            });
+        let count = self.connections.clamp(1, clients);
+        match self.no_discovery {
+            true => open_each(count, || connect.open_named()).await,
+            false => open_clients(connect, count).await,
         }
-        Ok(opened)
     }
 }
 
@@ -294,9 +291,16 @@ impl Target {
 }
 
 async fn open_clients(connect: &ConnectArgs, count: usize) -> Result<Vec<Client>> {
+    open_each(count, || connect.open()).await
+}
+
+async fn open_each<F>(count: usize, open: impl Fn() -> F) -> Result<Vec<Client>>
+where
+    F: Future<Output = Result<Client>>,
+{
     let mut clients = Vec::new();
     for _ in 0..count {
-        clients.push(connect.open().await?);
+        clients.push(open().await?);
     }
     Ok(clients)
 }

@@ -88,11 +88,18 @@ pub(super) struct Placement {
     own: Thread,
     network: Vec<Thread>,
     next: AtomicUsize,
-    is_overflow: bool,
-    local_slots: Arc<Semaphore>,
+    /// `None` with an overflow thread, to which no connection moves.
+    local_slots: Option<Arc<Semaphore>>,
     fixed_slots: Arc<Semaphore>,
     /// Over QUIC, a node's connections come from the address that it listens on.
     dialed: Mutex<BTreeSet<SocketAddr>>,
+}
+
+/// The place of a TCP connection on the endpoint's thread.
+pub(super) enum Slot {
+    /// It moves to [`Placement::busy`] when it carries bulk data, or that thread is busy.
+    UntilBusy(OwnedSemaphorePermit),
+    Fixed(OwnedSemaphorePermit),
 }
 
 #[derive(Clone, Debug)]
@@ -113,17 +120,21 @@ impl Placement {
             own: Thread { runtime: Handle::current(), relay: None },
             network: network.collect(),
             next: AtomicUsize::new(0),
-            is_overflow: threads.is_overflow,
-            local_slots: Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX)),
+            local_slots: (!threads.is_overflow)
+                .then(|| Arc::new(Semaphore::new(LOCAL_CONNECTIONS_MAX))),
             fixed_slots: Arc::new(Semaphore::new(FIXED_CONNECTIONS_MAX)),
             dialed: Mutex::default(),
         }
     }
 
-    /// Where a new TCP connection runs. One with a slot moves to [`Placement::busy`] when it carries bulk
-    /// data, unless that is an overflow thread.
-    pub(super) fn first_of_tcp(&self) -> (&Thread, Option<OwnedSemaphorePermit>) {
-        self.within(if self.is_overflow { &self.fixed_slots } else { &self.local_slots })
+    /// Where a new TCP connection runs.
+    pub(super) fn first_of_tcp(&self) -> (&Thread, Option<Slot>) {
+        let (slots, slot): (_, fn(_) -> _) = match &self.local_slots {
+            Some(slots) => (slots, Slot::UntilBusy),
+            None => (&self.fixed_slots, Slot::Fixed),
+        };
+        let (thread, permit) = self.within(slots);
+        (thread, permit.map(slot))
     }
 
     /// Where an accepted QUIC connection runs. Another node's stays, however many clients there are.
@@ -140,10 +151,6 @@ impl Placement {
             dialed.clear();
         }
         dialed.insert(canonical(remote));
-    }
-
-    pub(super) const fn is_overflow(&self) -> bool {
-        self.is_overflow
     }
 
     /// The next network thread, or the endpoint's own if there is none.

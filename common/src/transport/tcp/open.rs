@@ -32,6 +32,7 @@ use super::task::{Registration, Task};
 use crate::transport::context::Context;
 use crate::transport::event::Event;
 use crate::transport::settings::Accepting;
+use crate::transport::threads::Slot;
 
 /// Connections that the kernel has completed and the endpoint has not accepted yet.
 const BACKLOG: u32 = 4096;
@@ -120,9 +121,12 @@ impl Unstarted {
     pub(in crate::transport) fn start(mut self) {
         let Opened { stream, tls, idle, .. } = self.opened;
         let placement = self.registration.context.placement();
-        let (thread, mut local_slot) = placement.first_of_tcp();
-        if placement.is_overflow() {
-            self.registration._slots.extend(local_slot.take());
+        let (thread, slot) = placement.first_of_tcp();
+        let mut local_slot = None;
+        match slot {
+            Some(Slot::UntilBusy(slot)) => local_slot = Some(slot),
+            Some(Slot::Fixed(slot)) => self.registration._slots.push(slot),
+            None => {}
         }
         Task::new(self.registration, local_slot, idle).spawn(thread, Ok(stream), tls);
     }
