@@ -9,6 +9,7 @@
 //! [gives up](Session::give_up) its call. Every method can fail as the [`Session`] call of the same name
 //! does.
 
+pub(crate) mod group;
 pub(crate) mod ledger;
 
 use core::pin::Pin;

@@ -21,6 +21,7 @@ use common::{
     transaction,
 };
 
+use crate::session::commit::merge::Group;
 use crate::{Error, conflict_key};
 
 const END: &[u8] = b"e\0";
@@ -148,6 +149,10 @@ impl Transaction {
         let Sections { lowest, others } = &self.sections;
         let lowest = lowest.as_ref().filter(|(id, _)| *id == stream).map(|(_, records)| records);
         lowest.or(others.get(&stream)).map_or(0, |records| records.count.into())
+    }
+
+    pub(crate) fn section_count(&self) -> usize {
+        usize::from(self.sections.lowest.is_some()) + self.sections.others.len()
     }
 
     /// Conflicts if the stream gets a record, or a [`Transaction::write_end`], after the read version. Nodes
@@ -341,7 +346,8 @@ impl Transaction {
         if bytes + offered_bytes as u64 > knobs.transaction_bytes_max {
             kafka_batches.clear();
         }
-        Ok(Sealed { request, kafka_batches, id: self.id, repeat: self.repeat, pinned, bytes })
+        let (id, repeat) = (self.id, self.repeat);
+        Ok(Sealed { request, kafka_batches, id, repeat, pinned, bytes, group: None })
     }
 }
 
@@ -355,6 +361,7 @@ pub(crate) struct Sealed {
     /// Whether the session must keep the read version: the transaction has reads or writes a system stream.
     pub(crate) pinned: bool,
     pub(crate) bytes: u64,
+    pub(crate) group: Option<Box<Group>>,
 }
 
 /// Ranges in insertion order: one buffer of keys, and the length of each range's begin and end.

@@ -4,17 +4,19 @@
 //! Each transaction inserts its number into a journal, whose records give that order.
 
 use core::cell::RefCell;
+use core::pin::Pin;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use millrace_client::{PullOptions, Start};
+use millrace_client::{PullOptions, Start, Version};
 use millrace_sim::runtime::{enter, find_bug};
 use millrace_sim::{Force, Sim, Simulation};
 
 use crate::error::{Cause, Result};
 use crate::execute::Request;
+use crate::runtime::timeout;
 use crate::session::Session;
 use crate::settings::Settings;
 use crate::syntax::parse;
@@ -30,6 +32,9 @@ const UNKNOWN_OUTCOME: &str = "08007";
 const DUPLICATE_KEY: &str = "23505";
 
 type History = Rc<RefCell<Vec<Attempt>>>;
+/// The version and the number of each committed transaction.
+type Order = Vec<(Version, usize)>;
+type Frontend<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 /// A transaction as its client saw it.
 #[derive(Debug)]
@@ -77,6 +82,19 @@ fn replayed_transactions_are_strictly_serializable() {
 }
 
 #[test]
+fn the_waiters_of_a_hot_row_commit_in_groups_that_are_strictly_serializable() {
+    Simulation::new().seeds(0..8).run(async |sim| {
+        let (history, order) = run_frontends(&sim, run_hot_sessions).await?;
+        let has_added = |(_, number): &&(Version, usize)| {
+            history[*number].replies.first().is_some_and(|reply| reply == "UPDATE 1")
+        };
+        let versions = Vec::from_iter(order.iter().filter(has_added).map(|(version, _)| version));
+        assert!(versions.windows(2).any(|pair| pair[0] == pair[1]), "no group in {order:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn injected_bugs_are_found() {
     for bug in [
         "replay_unchecked",
@@ -90,16 +108,24 @@ fn injected_bugs_are_found() {
 }
 
 async fn scenario(sim: Sim) -> millrace_sim::Result {
-    let mut session = connect(&sim);
+    run_frontends(&sim, run_one_session).await.map(drop)
+}
+
+/// Returns the checked history, and its order.
+async fn run_frontends(
+    sim: &Sim,
+    run: for<'a> fn(&'a Sim, &'a History) -> Frontend<'a>,
+) -> millrace_sim::Result<(Vec<Attempt>, Order)> {
+    let mut session = connect(sim);
     let create = "CREATE TABLE IF NOT EXISTS journal (id int PRIMARY KEY); \
         CREATE TABLE IF NOT EXISTS t (k int PRIMARY KEY, v int)";
-    enter(&sim, repeat(&mut session, create)).await;
-    while retain_journal(&sim).await.is_err() {}
+    enter(sim, repeat(&mut session, create)).await;
+    while retain_journal(sim).await.is_err() {}
     let history = History::default();
     let frontends = ["a", "b", "c"].map(|name| {
         let history = history.clone();
         sim.start(name, async move |sim| {
-            enter(&sim, Box::pin(run_client(&sim, &history))).await;
+            enter(&sim, run(&sim, &history)).await;
             Ok(())
         })
     });
@@ -108,24 +134,47 @@ async fn scenario(sim: Sim) -> millrace_sim::Result {
     }
     sim.end_faults();
     // It has a position in the order too, because a transaction of unknown outcome may still commit.
-    while !enter(&sim, attempt(&mut session, &history, vec![Statement::Scan], true)).await {}
-    let order = commit_order(&sim).await?;
-    check(&history.borrow(), &order);
-    Ok(())
+    while !enter(sim, attempt(&mut session, &history, vec![Statement::Scan], true)).await {}
+    let order = commit_order(sim).await?;
+    check(&history.borrow(), &Vec::from_iter(order.iter().map(|(_, number)| *number)));
+    Ok((history.take(), order))
 }
 
-async fn run_client(sim: &Sim, history: &History) {
+fn run_one_session<'a>(sim: &'a Sim, history: &'a History) -> Frontend<'a> {
+    Box::pin(run_client(sim, history, COMMIT_COUNT, &[]))
+}
+
+/// Each of their transactions first changes a row that no other statement deletes.
+fn run_hot_sessions<'a>(sim: &'a Sim, history: &'a History) -> Frontend<'a> {
+    Box::pin(async move {
+        let insert = vec![Statement::Put(KEY_COUNT)];
+        while !attempt(&mut connect(sim), history, insert.clone(), true).await {}
+        let run =
+            || Box::pin(run_client(sim, history, 4 * COMMIT_COUNT, &[Statement::Add(KEY_COUNT)]));
+        tokio::join!(run(), run(), run(), run(), run());
+    })
+}
+
+async fn run_client(sim: &Sim, history: &History, commit_count: usize, first: &[Statement]) {
     let mut session = connect(sim);
     let is_committed = |of: &&Attempt| matches!(of.outcome, Outcome::Committed { .. });
-    while history.borrow().iter().filter(is_committed).count() < COMMIT_COUNT {
+    while history.borrow().iter().filter(is_committed).count() < commit_count {
         let is_block = !sim.random().is_multiple_of(4);
-        let statements = (0..=sim.random() % 3).map(|_| Statement::draw(sim, is_block)).collect();
+        let drawn = (0..=sim.random() % 3).map(|_| Statement::draw(sim, is_block));
+        let drawn = drawn.filter(|of| first.is_empty() || !matches!(of, Statement::Replace));
+        let statements = first.iter().copied().chain(drawn).collect();
         match sim.random() % 60 {
             0 => sim.force(Force::UnknownOutcome),
             1 => sim.force(Force::Failover),
             _ => {}
         }
-        attempt(&mut session, history, statements, is_block).await;
+        let run = attempt(&mut session, history, statements, is_block);
+        // Some clients disconnect, while others of their group stay.
+        if first.is_empty() || !sim.random().is_multiple_of(8) {
+            run.await;
+        } else if timeout(Duration::from_micros(sim.random() % 50_000), run).await.is_err() {
+            session = connect(sim);
+        }
     }
 }
 
@@ -179,13 +228,14 @@ async fn retain_journal(sim: &Sim) -> millrace_client::Result<()> {
     sim.db().subscribe("oracle", &[journal.stream()], Start::Oldest).await.map(drop)
 }
 
-async fn commit_order(sim: &Sim) -> millrace_sim::Result<Vec<usize>> {
+async fn commit_order(sim: &Sim) -> millrace_sim::Result<Order> {
     let journal = sim.db().existing_table("journal").await?;
     let mut pull = sim.db().pull(&[journal.stream()], PullOptions::new()).await?;
     let mut order = Vec::new();
     while let Some(batch) = pull.next_batch().await? {
         for found in batch.records {
-            order.push(serde_json::from_slice::<BTreeMap<&str, usize>>(&found.record.value)?["id"]);
+            let row = serde_json::from_slice::<BTreeMap<&str, usize>>(&found.record.value)?;
+            order.push((found.position.version, row["id"]));
         }
     }
     Ok(order)

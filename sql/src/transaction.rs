@@ -76,7 +76,7 @@ impl Transaction {
         losses: Losses,
     ) -> Self {
         Self {
-            attempts: catalog.db.attempts(RunOptions::new()).after(losses),
+            attempts: new_attempts(&catalog, losses),
             catalog,
             timeout,
             began: DateTime::from_timestamp_micros(now_us()).unwrap_or_default().naive_utc(),
@@ -110,7 +110,7 @@ impl Transaction {
             let mut result = tokio::select! {
                 biased;
                 error = &mut interrupt => Err(error.with(Cause::Other)),
-                result = self.execute(&step, then) => result,
+                result = self.execute_for_reply(&step, then) => result,
             };
             // A commit is not interrupted, because its outcome would be unknown.
             if result.is_ok() && then == Then::Commit {
@@ -189,7 +189,22 @@ impl Transaction {
     fn end_attempt(&mut self) {
         self.attempt = None;
         self.state.forget_rows();
-        self.attempts = self.catalog.db.attempts(RunOptions::new()).after(self.losses());
+        self.attempts = new_attempts(&self.catalog, self.losses());
+    }
+
+    /// A replay in a group reads rows that have yet to commit, so its reply counts only with that commit.
+    async fn execute_for_reply(&mut self, step: &Step, then: Then) -> Result<Reply> {
+        loop {
+            let result = self.execute(step, then).await;
+            if self.commits(then, &result) || !self.attempts.leave_group() {
+                return result;
+            }
+            self.attempt = None;
+        }
+    }
+
+    fn commits(&self, then: Then, result: &Result<Reply>) -> bool {
+        then == Then::Commit && result.is_ok() && self.state.tables.is_changed()
     }
 
     async fn execute(&mut self, step: &Step, then: Then) -> Result<Reply> {
@@ -215,8 +230,7 @@ impl Transaction {
         if !self.state.tables.is_empty() {
             self.table_use = TableUse::Executed;
         }
-        let commits = then == Then::Commit && result.is_ok() && self.state.tables.is_changed();
-        if commits { result } else { checked(&tx, result).await }
+        if self.commits(then, &result) { result } else { checked(&tx, result).await }
     }
 
     async fn current_attempt(&mut self) -> Result<millrace_client::Transaction> {
@@ -253,6 +267,9 @@ impl Transaction {
             return Ok(true);
         }
         if let Err(error) = self.state.tables.apply(&tx).await {
+            if self.attempts.leave_group() {
+                return Ok(false);
+            }
             return checked(&tx, Err(error)).await;
         }
         let Some(committed) = self.attempts.finish(Ok(())).await? else { return Ok(false) };
@@ -272,6 +289,10 @@ impl Step {
         let environment = &Environment::new(state.settings.zone, now, self.first_id);
         state.execute(Context { catalog, tx, environment }, &self.request).await
     }
+}
+
+fn new_attempts(catalog: &Catalog, losses: Losses) -> Attempts {
+    catalog.db.attempts(RunOptions::new()).after(losses).in_groups()
 }
 
 /// A result that the client may see: it does not rest on an outdated definition (I41).

@@ -46,7 +46,7 @@ pub(crate) mod batch;
 pub(super) mod batch_limit;
 mod find;
 pub(super) mod give_up;
-mod merge;
+pub(crate) mod merge;
 mod open_writes;
 pub(super) mod state;
 pub(super) mod upload;

@@ -8,10 +8,10 @@ use core::time::Duration;
 
 use common::message::CommitRequest;
 use common::transaction::fits_batch;
-use common::{Class, Code, Cx, LogBug, Mark, Position, Version};
+use common::{Class, Code, Cx, LogBug, Mark, Version};
 
 use super::batch_limit::TRANSACTIONS_MAX;
-use super::merge::{Member, merge, split};
+use super::merge::{Member, merge, split, split_result};
 use super::state::{Commit, batching_of};
 use super::written_keys::WrittenKeys;
 use crate::Error;
@@ -123,12 +123,10 @@ impl Session {
     }
 
     fn complete_members(&mut self, cx: &mut Cx<'_>, batch: &Commit, all: &Committed) {
-        let mut rest = &all.offsets[..];
-        assert_eq!(rest.len(), batch.request.sections.len(), "the offsets at {}", all.position);
-        for (member, after) in batch.members.iter().zip(0..) {
-            let position = Position { index: all.position.index + after, ..all.position };
-            let offsets = rest.split_off(..member.section_count).expect("they add up");
-            let own = Committed { position, commit_time: all.commit_time, offsets: offsets.into() };
+        let section_count = batch.request.sections.len();
+        assert_eq!(all.offsets.len(), section_count, "the offsets at {}", all.position);
+        let results = split_result(all, batch.members.iter().map(|member| member.section_count));
+        for (member, own) in batch.members.iter().zip(results) {
             self.complete(member.call, Ok(Response::Committed(own)));
         }
         if batch.pinned {
@@ -171,6 +169,7 @@ fn as_member(waiting: &Waiting) -> Option<&Sealed> {
     let Task::Commit(sealed, None) = &waiting.task else { return None };
     let qualifies = sealed.id == IdChoice::Session
         && sealed.repeat.is_none()
+        && sealed.group.is_none()
         && sealed.bytes <= MEMBER_BYTES_MAX
         && sealed.kafka_batches.is_empty()
         && fits_batch(&sealed.request);

@@ -47,6 +47,11 @@ impl Session {
         self.callers.insert(call, caller);
     }
 
+    pub(in crate::session) fn watch_caller(&self, caller: &Caller) {
+        caller.require_presence();
+        caller.report_to(&self.given_up.flag);
+    }
+
     /// Whether a request that was given up could still overwrite this commit.
     pub(super) fn must_follow_given_up(&mut self, cx: &Cx<'_>, key: Key) -> bool {
         if self.given_up.flag.take() {
@@ -103,6 +108,7 @@ impl Session {
             _ => None,
         };
         let members = commit.members.iter().map(|member| member.call);
-        members.chain(owner).filter_map(|call| self.callers.get(&call))
+        let of_group = commit.group.iter().flat_map(|group| &group.callers);
+        members.chain(owner).filter_map(|call| self.callers.get(&call)).chain(of_group)
     }
 }

@@ -2,9 +2,14 @@
 
 use bytes::Bytes;
 use common::message::{CommitKind, CommitRequest};
-use common::{Ranges, RequestId};
+use common::transaction::fits_batch;
+use common::{Code, Position, Ranges, RequestId};
 
+use super::batch_limit::TRANSACTIONS_MAX;
+use crate::Error;
+use crate::session::caller::Caller;
 use crate::session::ids::CallId;
+use crate::session::results::Committed;
 use crate::transaction::{IdChoice, Sealed};
 
 /// One call's part of a merged request.
@@ -16,6 +21,15 @@ pub(super) struct Member {
     write_count: usize,
     bytes: u64,
     report_conflicts: bool,
+}
+
+/// Transactions that commit together. Unlike a batch, they are never sent one by one.
+#[derive(Clone, Debug)]
+pub(crate) struct Group {
+    /// For each section, the index of its transaction.
+    pub(super) indexes: Vec<u16>,
+    /// If one gives up, none is sent any more.
+    pub(super) callers: Vec<Caller>,
 }
 
 impl Member {
@@ -31,12 +45,15 @@ impl Member {
     }
 }
 
-/// If the first transaction has no read ranges, none has any. The same holds for write ranges.
 pub(super) fn merge(transactions: &[&Sealed]) -> Sealed {
     let (first, bytes) = (transactions[0], transactions.iter().map(|of| of.bytes).sum());
     let ranges = |list: fn(&CommitRequest) -> &Ranges| {
         let all = transactions.iter().flat_map(|of| list(&of.request).iter());
-        if list(&first.request).is_empty() { Ranges::default() } else { Ranges::from_ranges(all) }
+        if transactions.iter().all(|of| list(&of.request).is_empty()) {
+            Ranges::default()
+        } else {
+            Ranges::from_ranges(all)
+        }
     };
     let mut records = Vec::with_capacity(bytes as usize);
     let mut sections = Vec::with_capacity(transactions.len());
@@ -54,6 +71,49 @@ pub(super) fn merge(transactions: &[&Sealed]) -> Sealed {
         ..CommitRequest::empty(CommitKind::User, RequestId::ZERO)
     };
     sealed(request, bytes)
+}
+
+/// Like [`merge`], for transactions that must commit together.
+pub(in crate::session) fn merge_group(
+    transactions: &[Sealed],
+    callers: Vec<Caller>,
+) -> Result<Sealed, Error> {
+    let read_version = transactions.first().map(|first| first.request.read_version);
+    let fits = |of: &Sealed| {
+        fits_batch(&of.request)
+            && of.id == IdChoice::Session
+            && Some(of.request.read_version) == read_version
+    };
+    if !(1..=TRANSACTIONS_MAX).contains(&transactions.len()) || !transactions.iter().all(fits) {
+        let detail = "a group's transactions need records, one read version, and no ids";
+        return Err(Error::new(Code::Malformed, detail));
+    }
+    let indexes = section_indexes(transactions.iter().map(|of| of.request.sections.len()));
+    Ok(Sealed {
+        group: Some(Group { indexes, callers }.into()),
+        ..merge(&Vec::from_iter(transactions))
+    })
+}
+
+/// For each section of transactions with so many, the index of its transaction.
+pub(super) fn section_indexes(section_counts: impl Iterator<Item = usize>) -> Vec<u16> {
+    (0..)
+        .zip(section_counts)
+        .flat_map(|(index, count)| core::iter::repeat_n(index, count))
+        .collect()
+}
+
+/// The results of merged transactions with so many sections.
+pub(crate) fn split_result(
+    all: &Committed,
+    section_counts: impl Iterator<Item = usize>,
+) -> impl Iterator<Item = Committed> {
+    let mut rest = &all.offsets[..];
+    section_counts.zip(0..).map(move |(count, after)| {
+        let position = Position { index: all.position.index + after, ..all.position };
+        let offsets = rest.split_off(..count).expect("each section has an offset");
+        Committed { position, commit_time: all.commit_time, offsets: offsets.into() }
+    })
 }
 
 /// The inverse of [`merge`].
@@ -87,5 +147,6 @@ fn sealed(request: CommitRequest, bytes: u64) -> Sealed {
         repeat: None,
         pinned,
         bytes,
+        group: None,
     }
 }

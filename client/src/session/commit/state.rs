@@ -12,7 +12,7 @@ use common::{
     Version,
 };
 
-use super::merge::Member;
+use super::merge::{Group, Member, section_indexes};
 use crate::Error;
 use crate::session::call_start::CallStart;
 use crate::session::cluster::Batching;
@@ -25,6 +25,7 @@ pub(in crate::session) struct Commit {
     pub(super) owner: Owner,
     /// The calls of a batch, which get the result. Empty for a single transaction.
     pub(super) members: Vec<Member>,
+    pub(super) group: Option<Box<Group>>,
     pub(in crate::session) lane: Option<LaneId>,
     /// Has the id and the read version of the current attempt, but no request numbers.
     pub(super) request: CommitRequest,
@@ -98,7 +99,7 @@ impl Commit {
         sealed: Sealed,
         (deadline, began): (Time, CallStart),
     ) -> Self {
-        let Sealed { mut request, kafka_batches, id, repeat, pinned, bytes } = sealed;
+        let Sealed { mut request, kafka_batches, id, repeat, pinned, bytes, group } = sealed;
         request.id = match id {
             IdChoice::Session => Some(IdempotencyId::generated(cx.rng.bytes16())),
             IdChoice::Caller(id) | IdChoice::CallerFresh(id) | IdChoice::CallerUnused(id, _) => {
@@ -125,6 +126,7 @@ impl Commit {
             phase: Phase::Send,
             backoff: Backoff::default(),
             members: Vec::new(),
+            group,
             attempts: 0,
             refusal: None,
             timeouts: 0,
@@ -145,15 +147,19 @@ impl Commit {
     pub(super) fn batching(&self) -> Batching {
         if self.is_batch() {
             batching_of(&self.request, self.members.len())
-        } else {
+        } else if self.group.is_none() {
             Batching::None
+        } else {
+            Batching::All
         }
     }
 
-    /// For each section of a batch, the index of its transaction.
+    /// For each section of a batch or group, the index of its transaction.
     pub(super) fn section_indexes(&self) -> Vec<u16> {
-        let sizes = self.members.iter().map(|member| member.section_count);
-        (0..).zip(sizes).flat_map(|(index, size)| core::iter::repeat_n(index, size)).collect()
+        match &self.group {
+            Some(group) => group.indexes.clone(),
+            None => section_indexes(self.members.iter().map(|member| member.section_count)),
+        }
     }
 
     pub(in crate::session) const fn bytes(&self) -> u64 {

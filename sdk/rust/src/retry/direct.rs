@@ -54,7 +54,7 @@ impl<'a> DirectAttempt<'a> {
     pub fn depend_on(&mut self, table: &Table, key: &StoredKey) -> Result<()> {
         let range = ConflictRange::point(key.conflict_key(table.stream.id));
         range.declare_read(&mut self.request);
-        if self.db.0.queues.exists(&range) { Err(contended()) } else { Ok(()) }
+        if self.db.0.queues.len(&range).is_some() { Err(contended()) } else { Ok(()) }
     }
 
     /// Puts a value, or deletes the key.

@@ -2,12 +2,14 @@
 //!
 //! An attempt is repeated only once it is known not to have committed; the session resolves lost replies
 //! (I16). Callers on a hot key take turns within a process (`queue`), and one that keeps losing reserves its
-//! keys in the cluster (`reservation`). Both affect only who wins, never correctness.
+//! keys in the cluster (`reservation`). Both affect only who wins, never correctness. The waiters of one
+//! key may also commit together (`group`).
 //!
 //! The rare steps are boxed, because every call would otherwise allocate and copy room for them.
 
 mod combiner;
 mod direct;
+mod group;
 mod new_ids;
 mod queue;
 mod refresh;
@@ -23,9 +25,10 @@ use futures_util::future::BoxFuture;
 
 pub use self::combiner::Combiner;
 pub use self::direct::DirectAttempt;
+use self::group::{Group, Invitation};
 pub(crate) use self::new_ids::NewIds;
 pub(crate) use self::queue::Queues;
-use self::queue::Turn;
+use self::queue::{Grouping, Turn, Woken};
 pub(crate) use self::refresh::reads_hold;
 use self::refresh::{Refreshed, refresh};
 pub use self::remote::RemoteAttempt;
@@ -98,6 +101,9 @@ pub struct Attempts {
     backoff: Backoff,
     /// Set once the transaction has queued; it does so only once, so it waits for nobody while others wait.
     turn: Option<Option<Turn>>,
+    grouping: Grouping,
+    /// Set if the open or the next attempt is for a group.
+    invitation: Option<Box<Invitation>>,
     losses: Losses,
     /// For the open or the next attempt.
     reservations: Vec<Reservation>,
@@ -147,6 +153,7 @@ impl Database {
 impl Attempts {
     /// Begins the next attempt, after a wait if the last one failed. Fails once the timeout has passed.
     pub async fn begin(&mut self) -> Result<Transaction> {
+        self.leave_group();
         self.abandon();
         let db = self.db.clone();
         loop {
@@ -155,9 +162,14 @@ impl Attempts {
             }
             if let Some(failure) = self.failure.as_ref().filter(|_| self.is_overdue()) {
                 self.reservations.clear();
+                self.invitation = None;
                 return Err(self.give_up(&failure.error));
             }
             let (transaction, began) = (Transaction::begin(&db, self.deadline), db.0.clock.now());
+            if let Some(invitation) = &mut self.invitation {
+                transaction
+                    .inherit(invitation.read_version, core::mem::take(&mut invitation.writes))?;
+            }
             // Tables must stay readable at the feed's position.
             let _guard = self.service.as_ref().map(|_| db.0.read_versions.hold_latest());
             if let Some(service) = &self.service
@@ -178,11 +190,16 @@ impl Attempts {
             .current
             .take()
             .ok_or_else(|| Error::new(Code::Malformed, "no attempt has begun"))?;
+        // The later members of its group read at its version.
+        let _guard = self.turn.as_ref().and_then(|_| transaction.hold_read_version());
         let mut ended = transaction.end();
         if transaction.has_names() {
             ended = Box::pin(transaction.check_ended(ended, result.is_ok())).await;
         }
         let outcome = match (ended, result) {
+            (ended, result) if self.invitation.is_some() => {
+                Box::pin(self.finish_in_group(ended, result)).await
+            }
             (Ok(buffer), _) if self.id.is_some() && buffer.read_version.is_some() => {
                 let detail =
                     "a transaction with an idempotency id cannot read: store the id in a row";
@@ -227,6 +244,26 @@ impl Attempts {
         self.is_continued = losses.is_starving();
         self.losses = losses;
         self
+    }
+
+    /// Lets it commit in a group with the other waiters of a hot key. An attempt may then read rows that never
+    /// commit, so the caller must show nothing of it before [`Attempts::finish`] returns a commit or
+    /// [`Attempts::leave_group`] false.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn in_groups(mut self) -> Self {
+        self.grouping = Grouping::Allowed;
+        self
+    }
+
+    /// Returns whether the open attempt was for a group. Begin again then.
+    #[doc(hidden)]
+    pub fn leave_group(&mut self) -> bool {
+        let has_left = self.invitation.take().is_some();
+        if has_left {
+            self.grouping = Grouping::Failed;
+        }
+        has_left
     }
 
     /// Reserves the open attempt's noted reads, until an attempt finishes. Returns whether that has added
@@ -279,6 +316,8 @@ impl Attempts {
             failure: None,
             backoff: Backoff::default(),
             turn: None,
+            grouping: Grouping::Never,
+            invitation: None,
             losses: Losses::default(),
             reservations: Vec::new(),
             is_continued: false,
@@ -297,6 +336,24 @@ impl Attempts {
             if let Some(committed) = self.finish(result).await? {
                 return Ok(committed);
             }
+        }
+    }
+
+    /// Any end but a commit leaves the last failure in place, so that the next attempt waits for its turn.
+    async fn finish_in_group<T>(
+        &mut self,
+        ended: Result<Buffer>,
+        result: Result<T>,
+    ) -> Result<Option<Committed<T>>> {
+        let invitation = self.invitation.take().expect("the attempt is for a group");
+        self.grouping = Grouping::Failed;
+        match (ended, result) {
+            (Ok(buffer), Ok(value)) if buffer.fits_group() => {
+                let committed =
+                    invitation.accept(&self.db, buffer, self.extended_deadline()).await?;
+                Ok(committed.map(|of| self.note_commit(of, false).with_value(value)))
+            }
+            _ => Ok(None),
         }
     }
 
@@ -337,18 +394,34 @@ impl Attempts {
         }
         let ranges_max = self.db.0.knobs.transaction_ranges_max;
         buffer.merge_reads((ranges_max as usize).saturating_sub(buffer.names.len()));
+        if self.grouping != Grouping::Never && (self.id.is_some() || !buffer.fits_group()) {
+            self.grouping = Grouping::Never;
+        }
         // The queue may be waiting for this transaction.
         if self.turn.is_none()
             && self.reservations.is_empty()
-            && let Some(index) = buffer.first_written(|_, range| self.db.0.queues.exists(range))
+            && let Some(index) = buffer.highest_written(|_, range| self.db.0.queues.len(range))
         {
             let error = Error::new(Code::Conflict, "earlier transactions wait for the same key");
             return Err(self.lose(error, buffer, &[index as u32]));
         }
+        let may_lead = self.grouping != Grouping::Never && self.reservations.is_empty();
+        let group = match &self.turn {
+            Some(Some(turn)) if may_lead => Box::pin(Group::gather(&self.db, turn, buffer)).await,
+            _ => None,
+        };
         let mut request = buffer.take_request(
             ranges_max.saturating_sub(self.reservations.len() as u64),
             self.db.0.knobs.key_bytes_max as usize,
         );
+        if let Some(group) = group {
+            let committed = Box::pin(group.commit(&self.db, request, self.extended_deadline()));
+            let committed = committed.await.map_err(Error::from)?;
+            // The next attempt learns whether the cause was its own.
+            self.grouping = Grouping::Never;
+            let lost = || Error::new(Code::Conflict, "its group of transactions has not committed");
+            return Ok(self.note_commit(committed.ok_or_else(lost)?, false));
+        }
         for reservation in &self.reservations {
             request.write_point(&reservation.id.key());
         }
@@ -365,19 +438,9 @@ impl Attempts {
         let closure_took = self.time_before + self.db.0.clock.now().saturating_sub(began);
         let sent_at = self.db.0.clock.now();
         let error = match self.send_refreshing(buffer, request).await {
-            Ok(client::Committed { position, offsets, .. }) => {
+            Ok(committed) => {
                 let is_repeat = repeat.is_some_and(|repeat| repeat.happened());
-                if !is_repeat {
-                    lock(&self.db.0.new_ids).note_commit(position.version, self.db.0.clock.now());
-                }
-                return Ok(Committed {
-                    value: (),
-                    version: position.version,
-                    attempts,
-                    is_repeat,
-                    offsets,
-                    index: Some(position.index),
-                });
+                return Ok(self.note_commit(committed, is_repeat));
             }
             // Another creation has taken the id or the name. The next attempt finds out which.
             Err(error) if error.code() == Code::StreamExists => {
@@ -397,10 +460,29 @@ impl Attempts {
         Err(failure)
     }
 
+    fn note_commit(&self, committed: client::Committed, is_repeat: bool) -> Committed {
+        let client::Committed { position: Position { version, index }, offsets, .. } = committed;
+        if !is_repeat {
+            lock(&self.db.0.new_ids).note_commit(version, self.db.0.clock.now());
+        }
+        Committed {
+            value: (),
+            version,
+            attempts: self.count,
+            is_repeat,
+            offsets,
+            index: Some(index),
+        }
+    }
+
     /// Notes the reads with these indexes as lost.
     fn lose(&mut self, mut error: Error, buffer: &mut Buffer, indexes: &[u32]) -> Failure {
         let is_lost = BTreeSet::from_iter(indexes.iter().map(|index| *index as usize));
-        let hot = buffer.first_written(|index, _| is_lost.contains(&index));
+        // In the longest queue, it meets most of the transactions that it could lose to.
+        let hot = buffer.highest_written(|index, range| {
+            let waiter_count = self.db.0.queues.len(range);
+            (waiter_count.is_some() || is_lost.contains(&index)).then_some(waiter_count)
+        });
         let reads = Vec::from_iter(&buffer.reads);
         let lost = Vec::from_iter(indexes.iter().filter_map(|index| reads.get(*index as usize)));
         if !lost.is_empty() {
@@ -476,11 +558,15 @@ impl Attempts {
                     return db.back_off(&mut self.backoff, db.0.knobs.client_backoff_ms_max).await;
                 }
                 if let (None, Some(hot)) = (&self.turn, hot) {
-                    let is_first = !db.0.queues.exists(hot);
-                    self.turn = Some(
-                        db.until(patience, "a turn", db.0.queues.join(hot.clone())).await.ok(),
-                    );
-                    if !is_first {
+                    let is_first = db.0.queues.len(hot).is_none();
+                    let woken = db.0.queues.wait(hot.clone(), self.grouping);
+                    match db.until(patience, "a turn", woken).await {
+                        Ok(Woken::Invited(invitation)) => self.invitation = Some(invitation.into()),
+                        Ok(Woken::Turn(turn)) => self.turn = Some(Some(turn)),
+                        Err(_) => self.turn = Some(None),
+                    }
+                    // A group empties its queue, so a pause here would precede most groups.
+                    if !is_first || self.grouping != Grouping::Never {
                         return;
                     }
                 }
@@ -588,7 +674,14 @@ async fn send(
     request: client::Transaction,
     deadline: Duration,
 ) -> Result<client::Committed, client::Error> {
-    let commit = pin!(db.0.session.commit(request));
+    await_commit(db, pin!(db.0.session.commit(request)), deadline).await
+}
+
+async fn await_commit(
+    db: &Database,
+    commit: impl Future<Output = Result<client::Committed, client::Error>> + Unpin,
+    deadline: Duration,
+) -> Result<client::Committed, client::Error> {
     let sent = db.until(deadline, "the commit's outcome", commit).await;
     sent.map_err(|error| client::Error::Unknown(Refusal::new(Code::TimedOut, error.detail())))?
 }

@@ -2,6 +2,7 @@
 //!
 //! A lock's conflict key is `'l'` and its name; a row's is [`conflict_key`].
 
+use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use crate::{
 const LOCK_PREFIX: &[u8] = b"l";
 /// A session batches transactions up to this size by their declared ranges.
 const BATCHED_BYTES_MAX: usize = client::internal::MEMBER_BYTES_MAX as usize;
+/// A transaction with more would make its group slow, and likely to conflict.
+const GROUPED_READS_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Isolation {
@@ -267,16 +270,44 @@ impl Buffer {
         Self { read_version: self.read_version, reads: self.reads.clone(), ..Self::default() }
     }
 
-    /// The index of the first candidate read that the attempt also writes.
-    pub(crate) fn first_written(
+    /// The index of the first read with the highest rank, among those that the attempt also writes.
+    pub(crate) fn highest_written<R: Ord>(
         &mut self,
-        is_candidate: impl Fn(usize, &ConflictRange) -> bool,
+        rank: impl Fn(usize, &ConflictRange) -> Option<R>,
     ) -> Option<usize> {
-        self.reads.keys().enumerate().position(|(index, range)| {
-            is_candidate(index, range)
-                && (self.other_writes.contains(&range.begin)
-                    || self.writes.within(range).next().is_some())
-        })
+        let ranked = self.reads.keys().enumerate().filter_map(|(index, range)| {
+            let rank = rank(index, range)?;
+            let is_written = self.other_writes.contains(&range.begin)
+                || self.writes.within(range).next().is_some();
+            is_written.then_some((Reverse(rank), index))
+        });
+        ranked.min().map(|(_, index)| index)
+    }
+
+    /// Whether it is small, reads only tables, and changes only what [`Self::writes`] shows to a later attempt.
+    pub(crate) fn fits_group(&self) -> bool {
+        (1..=BATCHED_BYTES_MAX).contains(&self.bytes)
+            && self.reads.len() <= GROUPED_READS_MAX
+            && self.reads.keys().all(|range| range.table().is_some())
+            && self.other_writes.is_empty()
+            && self.written_range_count == 0
+            && self.unreadable.is_empty()
+            && self.tables_with_ttl.is_empty()
+            && self.request.record_count_of(StreamId::CATALOG) == 0
+    }
+
+    pub(crate) const fn writes(&self) -> &Writes {
+        &self.writes
+    }
+
+    pub(crate) fn into_writes(self) -> Writes {
+        self.writes
+    }
+
+    /// Reads then see these rows, which another transaction writes.
+    pub(super) fn inherit(&mut self, writes: Writes) {
+        assert!(self.writes.is_empty(), "an attempt inherits before it writes");
+        self.writes = writes;
     }
 
     /// Replaces runs of keys by ranges, if there are more than `count_max` reads. A write between two of

@@ -24,6 +24,7 @@ use self::buffer::Isolation;
 use self::names::Names;
 pub(crate) use self::names::{changed_name, check_cause};
 pub use self::read_range::ReadRange;
+pub(crate) use self::writes::Writes;
 use crate::range::{ConflictRange, owned};
 use crate::table::{IfTooOld, ReadVersionGuard, sum};
 use crate::{Bytes, Code, Database, Error, Range, Record, Result, Stream, Table, Version, lock};

@@ -9,9 +9,9 @@ use common::message::{RowQuery, Rows};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::{Attempt, Isolation, Open, Transaction};
+use super::{Attempt, Isolation, Open, Transaction, Writes};
 use crate::retry::reads_hold;
-use crate::table::IfTooOld;
+use crate::table::{IfTooOld, ReadVersionGuard};
 use crate::{Code, Error, Result, Table, Version};
 
 /// An attempt with more reads could spend its whole timeout on round trips.
@@ -30,6 +30,21 @@ impl Transaction {
             open.is_version_fixed = true;
             Ok(self.start_at(open, version?))
         })
+    }
+
+    /// Makes a new attempt continue where the earlier members of its group have ended.
+    pub(crate) fn inherit(&self, version: Version, writes: Writes) -> Result<()> {
+        self.read_at(Ok(version))?;
+        self.update(|open| {
+            open.buffer.inherit(writes);
+            Ok(())
+        })
+    }
+
+    /// Keeps the tables readable at the read version after the attempt has ended.
+    pub(crate) fn hold_read_version(&self) -> Option<ReadVersionGuard> {
+        let version = self.update(|open| Ok(open.buffer.read_version)).ok()??;
+        Some(self.attempt.db.0.read_versions.hold(version))
     }
 
     /// The first rows at the read version, without own writes and without a conflict.

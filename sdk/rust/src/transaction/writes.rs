@@ -10,8 +10,8 @@ use crate::{Bytes, StreamId};
 /// A row's key, and its value or `None` for a delete.
 pub(super) type Write = (Bytes, Option<Bytes>);
 
-#[derive(Default)]
-pub(super) struct Writes {
+#[derive(Clone, Default)]
+pub(crate) struct Writes {
     /// By conflict key.
     indexed: BTreeMap<Vec<u8>, Write>,
     /// Oldest first. They are newer than `indexed`.
