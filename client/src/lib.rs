@@ -78,6 +78,7 @@ pub mod internal {
     #[cfg(feature = "face")]
     pub use crate::async_client::ready::run_ready_tasks;
     pub use crate::empty_ranges::{DELETED_ROWS_MIN, EmptyRanges, Scanned};
+    pub use crate::handle::group::MemberCommit;
     pub use crate::handle::ledger::take_ledger_changes;
     pub use crate::last_cursors::{cursors_in_deleted_tables, last_cursors_catalog};
     pub use crate::reset::{
@@ -93,6 +94,7 @@ pub mod internal {
     pub use crate::snapshot::partitions::TemporaryDirectory;
     pub use crate::snapshot::space::LogSpace;
     pub use crate::snapshot::table_reader::{SnapshotSink, TableOptions, TableReader, Update};
+    pub use crate::snapshot::tables::CompactionShare;
     pub use crate::snapshot::tombstones::{Served, write_tombstones};
     pub use crate::temporary_cursors::{TEMPORARY_CURSORS, is_temporary_cursor, lasting_cursor};
     pub use crate::unseen::unseen_streams;

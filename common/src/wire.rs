@@ -80,6 +80,7 @@ impl Message {
             Self::CatchUp(catch_up) => catch_up.plan.seats.protocol(),
             Self::Copy(copy) => copy.seats.protocol(),
             Self::ClusterView(view) => view.seats.protocol(),
+            Self::Configure(asked) if asked.wanted.table_servers.is_some() => 17,
             Self::Configure(asked) if asked.wanted.min_replicas.is_some() => 4,
             _ => PROTOCOL_MIN,
         };

@@ -238,6 +238,7 @@ pub(crate) struct Gathering {
 impl Proxy {
     /// Queues a transaction that has passed admission control and the catalog check.
     pub(crate) fn gather(&mut self, cx: &mut Cx<'_>, transaction: Transaction) {
+        self.count_load(&transaction);
         let gathering = &mut self.gathering;
         gathering.count += 1;
         gathering.bytes += transaction.charge.bytes();

@@ -41,6 +41,7 @@ impl Proxy {
         }
         self.resend_overdue(cx);
         self.tell_backlog(cx);
+        self.spread_clients(cx);
         self.tell_stall(cx);
         self.tell_degraded(cx);
         self.settle_again(cx);

@@ -39,6 +39,7 @@
 //! | `heartbeat` | the empty batch of an idle proxy, and the periodic checks |
 //! | `resend` | retransmitting a batch's requests |
 //! | `backlog` | the bytes that the other proxies have in flight |
+//! | `spread` | moving clients from the busiest proxy to others |
 //! | `stall` | reporting a role that blocks the pipeline to the leader |
 //! | `degraded` | reporting a slow or full log server to the leader |
 //! | `status` | a snapshot of the proxy's state, for operators |
@@ -87,6 +88,7 @@ mod reservations;
 mod resolve;
 mod schemas;
 mod settle;
+mod spread;
 mod stall;
 mod status;
 mod table_space;
@@ -204,6 +206,7 @@ pub struct Proxy {
     throttles: throttle::Throttles,
     delays: delay::Delays,
     uploads: uploads::Uploads,
+    spread: spread::Spread,
 }
 
 impl Proxy {
@@ -256,6 +259,7 @@ impl Proxy {
             throttles: Default::default(),
             delays: Default::default(),
             uploads: Default::default(),
+            spread: Default::default(),
         }
     }
 
@@ -293,7 +297,7 @@ impl Proxy {
         self.start_ready(cx);
     }
 
-    /// Starts the work that waited for no batch in particular.
+    /// Releases delayed writers, closes batches, and sends the announcements and liveness checks that are due.
     fn start_ready(&mut self, cx: &mut Cx<'_>) {
         self.review_delays(cx);
         self.answer_reservations(cx);
@@ -368,6 +372,7 @@ impl Proxy {
             Message::ProxyBacklog(backlog) if self.plan.proxies.contains(&from) => {
                 self.backlogs.note(cx.now, from, backlog)
             }
+            Message::ProxyLoad(load) => self.handle_load(cx, from, load),
             Message::Pulled(pulled) => self.handle_pulled(cx, from, &pulled),
             Message::Refused(refused) => self.handle_refused(cx, from, refused.refusal.code()),
             Message::Serve(serve) if from == self.plan.leader => {

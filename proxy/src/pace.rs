@@ -1,7 +1,7 @@
 //! Decides how long a small batch fills: until the last one is durable on the log servers nearby.
 //!
 //! A version costs about as much as a hundred transactions, and one that is pushed during a flush waits for
-//! that anyway. Distant log servers do not count, so a slow link still carries several batches at a time.
+//! that anyway. Distant roles do not count, so a slow link still carries several batches at a time.
 
 use core::time::Duration;
 
@@ -11,8 +11,11 @@ use crate::Proxy;
 
 /// A batch is small below `batch_bytes_max` divided by this.
 const SMALL_DIVISOR: u64 = 16;
-/// A log server is near if it can acknowledge a push within this time after the proxy's own node.
+/// A log server is near if it can acknowledge a push within this time after the proxy's own node, or
+/// else after the fastest.
 const NEAR: Duration = Duration::from_micros(500);
+/// For a proxy without a log on its node, all log servers are distant if the fastest takes so long.
+const FLUSH_MAX: Duration = Duration::from_millis(5);
 /// Times are remembered for one to two such periods.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -22,24 +25,38 @@ pub(crate) struct Pace {
     /// In this period and in the last.
     shortest: Vec<[Duration; 2]>,
     since: Time,
+    /// The epoch's shortest time for a version and its verdicts: two round trips.
+    shortest_decision: Duration,
 }
 
 impl Proxy {
     /// Whether the next batch should go on filling.
     pub(crate) fn is_paced(&self, cx: &Cx<'_>) -> bool {
-        let last = self.batches.back().filter(|batch| batch.pushed.is_some());
-        let Some(version) = last.and_then(|batch| batch.version()) else { return false };
+        let Some(last) = self.batches.back() else { return false };
+        if self.gathering.bytes >= cx.knobs.batch_bytes_max / SMALL_DIVISOR {
+            return false;
+        }
+        let is_sequencer_near = self.pace.shortest_decision < 2 * NEAR;
+        let Some(version) = last.version().filter(|_| last.pushed.is_some()) else {
+            return is_sequencer_near;
+        };
         let local = self.log_servers.iter().position(|of| of.endpoint.node == cx.me.node);
-        let Some(local) = local else { return false };
+        let fastest = || (0..self.log_servers.len()).min_by_key(|of| self.pace.time_of(*of));
+        let is_close = |server: &usize| is_sequencer_near && self.pace.time_of(*server) < FLUSH_MAX;
+        let Some(nearest) = local.or_else(|| fastest().filter(is_close)) else { return false };
         let mut servers = self.log_servers.iter().enumerate();
-        self.gathering.bytes < cx.knobs.batch_bytes_max / SMALL_DIVISOR
-            && servers.any(|(index, of)| of.durable < version && self.pace.is_near(index, local))
+        servers.any(|(index, of)| of.durable < version && self.pace.is_near(index, nearest))
     }
 }
 
 impl Pace {
     pub(crate) fn new(server_count: usize) -> Self {
-        Self { shortest: vec![[Duration::MAX; 2]; server_count], since: Time::ZERO }
+        let shortest = vec![[Duration::MAX; 2]; server_count];
+        Self { shortest, since: Time::ZERO, shortest_decision: Duration::MAX }
+    }
+
+    pub(crate) fn note_decided(&mut self, took: Duration) {
+        self.shortest_decision = self.shortest_decision.min(took);
     }
 
     pub(crate) fn note_acknowledged(&mut self, server: usize, pushed_at: Time, now: Time) {
@@ -51,9 +68,12 @@ impl Pace {
         *current = now.since(pushed_at).min(*current);
     }
 
-    fn is_near(&self, server: usize, local: usize) -> bool {
-        let [own, local] = [server, local].map(|of| self.shortest[of][0].min(self.shortest[of][1]));
-        own < local.saturating_add(NEAR)
+    fn is_near(&self, server: usize, nearest: usize) -> bool {
+        self.time_of(server) < self.time_of(nearest).saturating_add(NEAR)
+    }
+
+    fn time_of(&self, server: usize) -> Duration {
+        self.shortest[server][0].min(self.shortest[server][1])
     }
 }
 

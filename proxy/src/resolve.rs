@@ -176,6 +176,7 @@ impl Proxy {
         self.settlements.take(version, commits, settled, cx.now);
         batch.resolution = Some(resolution);
         batch.enter(Phase::Pushing, cx.now);
+        self.pace.note_decided(cx.now.since(batch.entered[Phase::Versioning as usize]));
     }
 }
 

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use common::internal::{Feature, FeatureLevel};
-use common::message::ClusterView;
+use common::message::{ClusterView, UseProxy};
 use common::wire::{
     APPEND_BATCH_PROTOCOL, COMMIT_BATCH_PROTOCOL, KAFKA_BATCH_PROTOCOL, PROTOCOL_MIN,
     RESERVATION_PROTOCOL, ROWS_PROTOCOL,
@@ -83,6 +83,7 @@ pub(super) struct Cluster {
     proxy: Option<Endpoint>,
     /// A proxy that failed or did not respond. It is picked again only if no other is connected.
     avoid: Option<Endpoint>,
+    suspected_in: Epoch,
     /// Whether the view may be stale, so that `FindCluster` must be repeated.
     pub(super) in_doubt: bool,
     pub(super) backoff: Backoff,
@@ -229,7 +230,7 @@ impl Cluster {
         cause.filter(|_| is_general).cloned().unwrap_or(refusal)
     }
 
-    /// Picks a connected proxy, and keeps the same one for as long as it serves.
+    /// Picks a connected proxy, and keeps the same one until it fails or names another.
     pub(super) fn pick_proxy(&mut self, rng: &mut Prng) -> Option<Endpoint> {
         if let Some(proxy) = self.proxy.filter(|proxy| self.reaches(*proxy)) {
             return Some(proxy);
@@ -244,6 +245,16 @@ impl Cluster {
         self.proxy
     }
 
+    /// Moves to the proxy that the one in use has named. Requests in flight stay where they are.
+    pub(super) fn follow(&mut self, from: Endpoint, epoch: Epoch, advice: UseProxy) {
+        let named = self.view.as_ref().and_then(|view| view.proxies.get(usize::from(advice.index)));
+        let is_suspect = |proxy| self.avoid == Some(proxy) && self.suspected_in == epoch;
+        let named = named.copied().filter(|of| self.reaches(*of) && !is_suspect(*of));
+        if named.is_some() && self.proxy == Some(from) && epoch == self.epoch() {
+            self.proxy = named;
+        }
+    }
+
     /// Whether the proxy serves in the newest view, and is connected.
     pub(super) fn serves(&self, proxy: Endpoint) -> bool {
         self.reaches(proxy) && self.view.as_ref().is_some_and(|view| view.proxies.contains(&proxy))
@@ -253,6 +264,7 @@ impl Cluster {
     pub(super) fn suspect(&mut self, proxy: Endpoint) {
         self.in_doubt = true;
         self.avoid = Some(proxy);
+        self.suspected_in = self.epoch();
         if self.proxy == Some(proxy) {
             self.proxy = None;
         }
@@ -263,13 +275,16 @@ impl Cluster {
         self.all_holders(stream).filter(|server| self.reaches(*server)).collect()
     }
 
-    /// The connected nodes that serve a table's rows.
+    /// The connected nodes that serve a table's rows: the configured ones, and then its log servers.
     pub(super) fn table_servers(&self, table: StreamId) -> Vec<Endpoint> {
-        let able = self
-            .holders(table)
-            .into_iter()
-            .filter(|at| self.links[&at.node].protocol >= ROWS_PROTOCOL);
-        able.take(common::table::TABLE_SERVERS).map(|at| at.with_role(Role::Node)).collect()
+        let configuration = self.view.iter().map(|view| view.seats.configuration());
+        let mut nodes = Vec::from_iter(configuration.flat_map(|of| of.table_servers_of(table)));
+        for holder in self.holders(table) {
+            nodes.extend(Some(holder.node).filter(|node| !nodes.contains(node)));
+        }
+        let links = nodes.iter().filter_map(|node| self.links.get(node));
+        let able = links.filter(|link| link.protocol >= ROWS_PROTOCOL);
+        able.take(common::table::TABLE_SERVERS).map(|link| link.peer.endpoint(Role::Node)).collect()
     }
 
     /// The connected nodes for lookups, best first: a proxy's node is sure to reach the catalog. `None` while

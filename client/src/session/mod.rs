@@ -68,6 +68,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use common::catalog::Fork;
 use common::configuration::Reconfiguration;
+use common::internal::Feature;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, FindCluster, Message, Place, ReadRows, Refused};
@@ -207,6 +208,22 @@ impl Session {
         self.submit_commit(cx, call, transaction, None);
     }
 
+    /// Commits transactions at consecutive positions, all or none. The result has the offsets of all.
+    pub(crate) fn commit_group(
+        &mut self,
+        cx: &mut Cx<'_>,
+        call: CallId,
+        all: Vec<Transaction>,
+        callers: Vec<caller::Caller>,
+    ) {
+        callers.iter().for_each(|caller| self.watch_caller(caller));
+        let sealed: Result<Vec<_>, _> = all.into_iter().map(|of| of.seal(cx.knobs)).collect();
+        match sealed.and_then(|all| commit::merge::merge_group(&all, callers)) {
+            Err(error) => self.complete(call, Err(error)),
+            Ok(group) => self.submit(cx, call, Task::Commit(Box::new(group), None)),
+        }
+    }
+
     /// Commits a transaction after all earlier ones of its lane. Once one has failed, no later one commits.
     pub fn commit_ordered(
         &mut self,
@@ -297,6 +314,12 @@ impl Session {
     #[must_use]
     pub fn is_table_server(&self, node: NodeId, table: StreamId) -> bool {
         self.cluster.table_servers(table).iter().any(|server| server.node == node)
+    }
+
+    /// The node that should compact a table.
+    pub(crate) fn first_table_server(&self, table: StreamId) -> Option<NodeId> {
+        let is_shared = self.cluster.feature_level().has(Feature::TableServers);
+        self.cluster.table_servers(table).first().filter(|_| is_shared).map(|server| server.node)
     }
 
     /// Requests a view of the cluster: its epoch, proxies and log servers.
@@ -467,6 +490,7 @@ impl Session {
             Message::CommitProbeReply(reply) => {
                 self.handle_upload_probe(cx, from.node, reply.token)
             }
+            Message::UseProxy(advice) => self.cluster.follow(from, epoch, advice),
             Message::Pulling(pulling) => self.handle_pulling(cx, pulling),
             other => {
                 if let Some(number) = other.answers() {

@@ -25,7 +25,7 @@ mod progress;
 mod selection;
 pub(crate) mod space;
 pub(crate) mod table_reader;
-mod tables;
+pub(crate) mod tables;
 pub(crate) mod tombstones;
 
 use common::internal::Selector;

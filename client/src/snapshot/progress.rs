@@ -48,8 +48,20 @@ pub(super) struct Pass<'a> {
     pub(super) reserved_bytes: u64,
 }
 
+/// Which of a table's compactions are this compactor's, by the disk space for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Duty {
+    #[default]
+    All,
+    IfAmple,
+    IfShort,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Progress {
+    pub(super) duty: Duty,
+    /// `postponed_bytes` holds only while another node has the compaction.
+    is_left_to_other: bool,
     /// The newest snapshot known; another client may have written a later one.
     snapshot: Snapshot,
     history: History,
@@ -57,7 +69,7 @@ pub(super) struct Progress {
     pub(super) is_estimating: bool,
     /// The newest snapshot has freed much space, so the next one needs no estimate.
     has_freed: bool,
-    /// The estimate has found too little garbage for a snapshot before so many bytes follow the last.
+    /// No snapshot is due before so many bytes follow the last.
     postponed_bytes: u64,
     /// The table's last version when it was first seen to have records after that snapshot.
     dirty_since: Version,
@@ -101,6 +113,7 @@ impl Progress {
         }
         let space = self.refresh(pass, state).await?;
         self.trim(pass).await?;
+        let is_own = self.running.is_some() || self.is_own(pass, state);
         let (last, trim_through) = (&self.snapshot, pass.settings.trim_through);
         let record_count =
             last.record_count + state.next_offset.0.saturating_sub(last.end_offset.0);
@@ -109,7 +122,10 @@ impl Progress {
         let is_urgent = is_large && space.is_urgent(state, last);
         // The chunks of a running compaction do not count against it.
         self.is_full = is_urgent && !self.running.map_or(space, |of| of.space).fits(state, last);
-        let is_wanted = if is_urgent || space.is_log_full {
+        let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, last);
+        let is_wanted = if !is_own {
+            false
+        } else if is_urgent || space.is_log_full {
             // A further snapshot frees nothing until the last one's trim, but may let puts continue.
             let may_begin = (last.through <= trim_through && !self.history.is_held)
                 || self.is_due(pass, state)
@@ -121,7 +137,6 @@ impl Progress {
             self.is_overdue(state)
                 || (self.has_grown(pass, state) && self.would_free_space(pass, state).await)
         };
-        let bytes_max = space.without(pass.reserved_bytes).bytes_max(state, &self.snapshot);
         if is_wanted {
             let drops_tombstones = self.drops_tombstones(pass);
             let attempt =
@@ -131,6 +146,13 @@ impl Progress {
         self.failures = 0;
         self.running = None;
         Ok(())
+    }
+
+    pub(super) fn set_duty(&mut self, duty: Duty) {
+        if core::mem::replace(&mut self.duty, duty) != duty {
+            self.postponed_bytes = 0;
+            self.is_estimating = false;
+        }
     }
 
     pub(super) fn note_lag(&mut self, state: &StreamState, ages: &VersionAges, lag_max: Duration) {
@@ -225,6 +247,29 @@ impl Progress {
         }
     }
 
+    /// Whether this compactor may begin the table's next compaction.
+    fn is_own(&mut self, pass: &Pass<'_>, state: &StreamState) -> bool {
+        let is_ample = |reserved_bytes| pass.logs.is_ample(state, &self.snapshot, reserved_bytes);
+        match self.duty {
+            Duty::All => true,
+            Duty::IfAmple => is_ample(pass.reserved_bytes),
+            Duty::IfShort if is_ample(0) => {
+                // Otherwise each pass would look for the other node's snapshot.
+                if self.has_grown(pass, state) {
+                    self.postpone(state);
+                    self.is_left_to_other = true;
+                }
+                false
+            }
+            Duty::IfShort => {
+                if core::mem::take(&mut self.is_left_to_other) {
+                    self.postponed_bytes = 0;
+                }
+                true
+            }
+        }
+    }
+
     fn is_due(&self, pass: &Pass<'_>, state: &StreamState) -> bool {
         self.has_grown(pass, state) || self.is_overdue(state)
     }
@@ -259,12 +304,15 @@ impl Progress {
                 return true;
             }
             Ok(Verdict::Unfinished) => {}
-            Ok(Verdict::MostlyRows) => {
-                self.postponed_bytes =
-                    bytes_from(state, self.snapshot.end_offset) + input_bytes / GARBAGE_DIVISOR;
-            }
+            Ok(Verdict::MostlyRows) => self.postpone(state),
         }
         false
+    }
+
+    /// Until the table could have enough garbage again.
+    fn postpone(&mut self, state: &StreamState) {
+        self.postponed_bytes = bytes_from(state, self.snapshot.end_offset)
+            + input_bytes(state, &self.snapshot) / GARBAGE_DIVISOR;
     }
 
     /// Until its snapshot is known, a trimmed table may have any size.

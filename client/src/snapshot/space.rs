@@ -1,7 +1,7 @@
 //! The disk space for a table's next snapshot. The chunks of an unfinished one cannot be trimmed, so a
 //! compaction must not begin to write unless it fits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::message::StreamState;
 use common::{NodeId, StreamId};
@@ -29,6 +29,8 @@ pub struct LogSpace {
     pub is_full: bool,
     /// A log is full once it writes into its last segment.
     pub segment_bytes: u64,
+    /// The nodes that compact tables, and so share this space.
+    pub compactors: BTreeSet<NodeId>,
 }
 
 /// The space for one table.
@@ -43,6 +45,20 @@ impl LogSpace {
     /// The minimum over all log servers.
     pub(super) fn least(&self) -> FreeSpace {
         self.among(self.free_bytes.keys())
+    }
+
+    /// Whether a table's snapshot and `reserved_bytes` are so small that all compactors could write as much.
+    pub(super) fn is_ample(
+        &self,
+        state: &StreamState,
+        last: &Snapshot,
+        reserved_bytes: u64,
+    ) -> bool {
+        let least = self.least();
+        let free_bytes = least.free_bytes / self.compactors.len().max(1) as u64;
+        let share =
+            FreeSpace { free_bytes, ..least }.without(reserved_bytes.saturating_mul(AMPLE_FACTOR));
+        share.bytes_max(state, last).is_none()
     }
 
     /// Of the replicas of a snapshot stream.

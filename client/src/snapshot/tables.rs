@@ -1,4 +1,4 @@
-//! Keeps tables compacted. One node runs this; a second one at the same time only wastes work.
+//! Keeps tables compacted. The nodes share the work; two that compact one table only waste it.
 //!
 //! A table gets a new snapshot once the records after the last one are as large as it is, so opening it reads
 //! about twice its live data, unless it is large and busy. A large table gets none while that would free
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use common::ages::VersionAges;
 use common::internal::Selector;
-use common::{Code, Offset, StreamId, Version};
+use common::{Code, NodeId, Offset, StreamId, Version};
 
 use super::Compaction;
 use super::partitions::TemporaryDirectory;
-use super::progress::{Pass, Progress};
+use super::progress::{Duty, Pass, Progress};
 use super::space::LogSpace;
 use crate::Error;
 use crate::handle::SessionHandle;
@@ -40,7 +40,19 @@ pub struct TableCompactor {
     /// The caller keeps it current. Default: unlimited.
     #[doc(hidden)]
     pub space: LogSpace,
+    /// Default: all tables.
+    #[doc(hidden)]
+    pub share: Option<CompactionShare>,
     tables: BTreeMap<StreamId, Progress>,
+}
+
+/// A node compacts the tables whose first server it is, while their snapshots have ample disk space.
+#[derive(Clone, Copy, Debug)]
+pub struct CompactionShare {
+    /// The node that runs the compactor.
+    pub node: NodeId,
+    /// Whether it takes all other compactions. Only one node does, because they must share the space.
+    pub is_coordinator: bool,
 }
 
 impl Default for TableCompactor {
@@ -53,6 +65,7 @@ impl Default for TableCompactor {
             unestimated_bytes_max: 4 << 20,
             temporary_directory: None,
             space: LogSpace::default(),
+            share: None,
             tables: BTreeMap::new(),
         }
     }
@@ -94,9 +107,9 @@ impl TableCompactor {
         reader_offset: impl Fn(StreamId) -> Option<Offset>,
         mut defer: impl FnMut(StreamId, u64, &Compaction) -> Result<bool, Error>,
     ) -> Result<Vec<(StreamId, Error)>, Error> {
-        let tables: Vec<StreamId> =
-            handle.look_up(vec![Selector::Tables]).await?.tables().collect();
-        self.tables.retain(|table, _| tables.binary_search(table).is_ok());
+        let duties = self.duties(handle).await?;
+        let tables = Vec::from_iter(duties.keys().copied());
+        self.tables.retain(|table, _| duties.contains_key(table));
         let knobs = handle.with(|_, cx| cx.knobs.clone()).await?;
         let settings = Compaction {
             trim_through: ages.older_than(self.trim_delay),
@@ -117,6 +130,7 @@ impl TableCompactor {
         for some in tables.chunks(knobs.pull_streams_max as usize) {
             for state in handle.describe_at(some.to_vec(), Version::ZERO).await? {
                 let progress = self.tables.entry(state.stream).or_default();
+                progress.set_duty(duties[&state.stream]);
                 progress.reader_offset = reader_offset(state.stream);
                 if let Some(lag_max) = self.lag_max {
                     progress.note_lag(&state, ages, lag_max);
@@ -140,6 +154,25 @@ impl TableCompactor {
         Ok(failed)
     }
 
+    async fn duties(&self, handle: &SessionHandle) -> Result<BTreeMap<StreamId, Duty>, Error> {
+        let catalog = handle.look_up(vec![Selector::Tables]).await?;
+        let Some(CompactionShare { node, is_coordinator }) = self.share else {
+            return Ok(catalog.tables().map(|table| (table, Duty::All)).collect());
+        };
+        let compactors = self.space.compactors.clone();
+        let duties = handle.with(move |session, _| {
+            let duty = |table| match (session.first_table_server(table), is_coordinator) {
+                (Some(server), true) if server != node && compactors.contains(&server) => {
+                    Some(Duty::IfShort)
+                }
+                (_, true) => Some(Duty::All),
+                (server, false) => (server == Some(node)).then_some(Duty::IfAmple),
+            };
+            catalog.tables().filter_map(|table| Some((table, duty(table)?))).collect()
+        });
+        duties.await
+    }
+
     /// The [cost](common::table::write_cost) of what a table's compaction would have read in the last pass.
     #[doc(hidden)]
     #[must_use]
@@ -150,6 +183,7 @@ impl TableCompactor {
     /// The tables that must not grow, or their compaction may never fit.
     #[doc(hidden)]
     pub fn full_tables(&self) -> impl Iterator<Item = StreamId> {
-        self.tables.iter().filter(|(_, progress)| progress.is_full).map(|(table, _)| *table)
+        let is_full = |of: &Progress| of.is_full && of.duty != Duty::IfAmple;
+        self.tables.iter().filter(move |(_, progress)| is_full(progress)).map(|(table, _)| *table)
     }
 }

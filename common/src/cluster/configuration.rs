@@ -15,6 +15,8 @@
 //! - I18: a log server answers for a stream only if it has the stream without a gap. A log whose last epoch
 //!   is below [`Configuration::obsolete_before`] is discarded before it catches up.
 
+use core::cmp::Reverse;
+
 use bytes::Bytes;
 use rkyv::rancor::{Error, Source};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -22,7 +24,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::extension::{self, Extension, Tag};
 use super::feature::{Feature, FeatureLevel};
 use super::record::ClusterRecord;
-use super::slots::{Placement, Slot, SlotId};
+use super::slots::{Placement, Slot, SlotId, weight};
 use crate::{Endpoint, Epoch, NodeId, StreamId};
 
 /// The maximum number of proxies in an epoch, and of resolvers.
@@ -57,6 +59,11 @@ pub struct Configuration {
     #[rkyv(with = rkyv::with::Skip)]
     #[rkyv(attr(doc(hidden)))]
     pub record: Option<ClusterRecord>,
+    /// They serve and compact tables in place of the log servers. Ascending.
+    #[doc(hidden)]
+    #[rkyv(with = rkyv::with::Skip)]
+    #[rkyv(attr(doc(hidden)))]
+    pub table_servers: Vec<NodeId>,
     /// Stored only above [`FeatureLevel::STORED_MIN`], which a record implies.
     #[rkyv(with = rkyv::with::Skip)]
     pub(crate) level: Option<FeatureLevel>,
@@ -114,6 +121,10 @@ pub struct Reconfiguration {
     /// See [`Configuration::min_replicas`]. It is the payload of its message.
     #[rkyv(with = rkyv::with::Skip)]
     pub min_replicas: Option<u8>,
+    /// The nodes that serve tables. With none, each table's log servers do.
+    #[rkyv(with = rkyv::with::Skip)]
+    #[rkyv(attr(doc(hidden)))]
+    pub table_servers: Option<Vec<NodeId>>,
 }
 
 impl Configuration {
@@ -129,6 +140,7 @@ impl Configuration {
         file_checksum: None,
         min_replicas: None,
         record: None,
+        table_servers: Vec::new(),
         level: None,
         unknown: Extension::new(),
     };
@@ -149,6 +161,15 @@ impl Configuration {
     #[doc(hidden)]
     pub fn raise_feature_level(&mut self, level: FeatureLevel) {
         self.level = self.level.max((level > FeatureLevel::STORED_MIN).then_some(level));
+    }
+
+    /// The configured table servers, best first. Adding one changes at most one of the first two.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn table_servers_of(&self, table: StreamId) -> Vec<NodeId> {
+        let mut nodes = self.table_servers.clone();
+        nodes.sort_by_key(|node| Reverse(weight(table, SlotId(node.0))));
+        nodes
     }
 
     /// The minimum in force at this replication: at most the replication, and 1 without the setting.
@@ -251,8 +272,10 @@ impl Configuration {
     /// The fields that the frozen encoding skips.
     fn extension(&self) -> Extension {
         let encode = |record| rkyv::to_bytes::<Error>(record).expect("plain data encodes").to_vec();
+        let table_servers = Some(encode_nodes(&self.table_servers)).filter(|of| !of.is_empty());
         self.unknown
             .clone()
+            .with_data(extension::TABLE_SERVERS, table_servers.map(Bytes::from))
             .with_number(extension::MIN_REPLICAS, self.min_replicas.map(u32::from))
             .with_number(extension::FEATURE_LEVEL, self.level.map(|level| level.0))
             .with_data(extension::RECORD, self.record.as_ref().map(encode).map(Bytes::from))
@@ -270,7 +293,9 @@ impl Configuration {
         let level = unknown.take_number(extension::FEATURE_LEVEL).map(FeatureLevel);
         let record = unknown.take_data(extension::RECORD);
         let record = record.map(|data| rkyv::from_bytes::<_, Error>(&data)).transpose()?;
+        let table_servers = unknown.take_data(extension::TABLE_SERVERS).unwrap_or_default();
         let configuration = Self {
+            table_servers: decode_nodes(&table_servers)?,
             min_replicas,
             record,
             level,
@@ -305,6 +330,38 @@ impl Reconfiguration {
             || self.replication.is_some()
             || self.spread.is_some()
             || self.allows_single_replica
+    }
+
+    /// The fields that the frozen encoding skips: `min_replicas` as one byte or none. With table servers,
+    /// their ids and two zeros precede it.
+    pub(crate) fn encode_payload(&self) -> Bytes {
+        let nodes = self.table_servers.iter().flat_map(|nodes| [encode_nodes(nodes), vec![0, 0]]);
+        nodes.flatten().chain(self.min_replicas).collect()
+    }
+
+    pub(crate) fn decode_payload(&mut self, payload: &[u8]) -> Result<(), Error> {
+        let (nodes, rest) = payload.split_at(payload.len() - payload.len() % size_of::<u64>());
+        let (has_nodes, minimum) = match rest {
+            [0, 0, minimum @ ..] => (true, minimum),
+            minimum => (false, minimum),
+        };
+        if minimum.len() > 1 || !(has_nodes || nodes.is_empty()) {
+            return Err(Error::new(std::io::Error::other("the payload is malformed")));
+        }
+        self.min_replicas = minimum.first().copied();
+        self.table_servers = has_nodes.then(|| decode_nodes(nodes)).transpose()?;
+        Ok(())
+    }
+}
+
+fn encode_nodes(nodes: &[NodeId]) -> Vec<u8> {
+    nodes.iter().flat_map(|node| node.0.to_le_bytes()).collect()
+}
+
+fn decode_nodes(bytes: &[u8]) -> Result<Vec<NodeId>, Error> {
+    match bytes.as_chunks() {
+        (ids, []) => Ok(ids.iter().map(|id| NodeId(u64::from_le_bytes(*id))).collect()),
+        _ => Err(Error::new(std::io::Error::other("a list of nodes is malformed"))),
     }
 }
 

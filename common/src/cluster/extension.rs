@@ -32,11 +32,13 @@ pub(crate) struct Tag {
 pub(crate) const MIN_REPLICAS: Tag = Tag { number: 2, protocol: 4, register_format: 6 };
 /// A feature level above 4. It is required, so that the releases below it refuse the register.
 pub(crate) const FEATURE_LEVEL: Tag = Tag { number: 4, protocol: 17, register_format: 8 };
+/// The nodes that serve tables, as 8 bytes each.
+pub(crate) const TABLE_SERVERS: Tag = Tag { number: HAS_DATA | 5, ..FEATURE_LEVEL };
 /// The cluster record. It is optional, so that 0.4.0 passes it on.
 pub(crate) const RECORD: Tag = Tag { number: HAS_DATA | IS_OPTIONAL | 0x10, ..UNKNOWN };
 /// Optional fields that this release does not know.
 const UNKNOWN: Tag = Tag { number: IS_OPTIONAL, protocol: 11, register_format: 7 };
-const KNOWN: [Tag; 3] = [MIN_REPLICAS, FEATURE_LEVEL, RECORD];
+const KNOWN: [Tag; 4] = [MIN_REPLICAS, FEATURE_LEVEL, TABLE_SERVERS, RECORD];
 
 /// The fields by tag.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]

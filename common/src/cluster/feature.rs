@@ -44,6 +44,8 @@ pub enum Feature {
     KeyChanges,
     /// A table's Kafka offsets lie above those of the earlier tables of its name.
     TableOffsets,
+    /// Table servers can be configured, and compact their tables.
+    TableServers,
 }
 
 impl FeatureLevel {
@@ -102,6 +104,7 @@ impl Feature {
             Self::SourceTypes => (5, "a column's source type"),
             Self::KeyChanges => (5, "changing a table's key"),
             Self::TableOffsets => (5, "shifting a table's Kafka offsets"),
+            Self::TableServers => (5, "choosing the table servers"),
         };
         (FeatureLevel(level), name)
     }

@@ -147,7 +147,10 @@ impl SlotMap {
         let mut seats = Self(self.0.clone(), None);
         let level = self.configuration().feature_level();
         let record = self.configuration().record.as_ref().map(|full| ClusterRecord::new(full.id));
-        seats.configure(Configuration { domains, record, level, ..Configuration::DEFAULT });
+        let table_servers = self.configuration().table_servers.clone();
+        let public =
+            Configuration { domains, record, level, table_servers, ..Configuration::DEFAULT };
+        seats.configure(public);
         seats
     }
 

@@ -106,6 +106,7 @@ pub fn restore_settings(register: &mut RegisterState, copy: &RegisterState) {
         configuration.min_replicas = stored.min_replicas;
         configuration.proxy_count = stored.proxy_count;
         configuration.resolver_count = stored.resolver_count;
+        configuration.table_servers.clone_from(&stored.table_servers);
         configuration.file_checksum = stored.file_checksum;
     });
 }

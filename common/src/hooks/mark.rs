@@ -293,7 +293,7 @@ marks! {
     AppendBatchFound "client.append_batch_found" Common,
     /// The appends of a refused batch were sent one by one.
     AppendBatchSplit "client.append_batch_split" Uncommon,
-    /// A proxy's job returned after its epoch had ended.
+    /// A block job returned after its epoch had ended.
     ProxyJobOutdated "node.proxy_job_outdated" Uncommon,
     /// A log server wrote a history file of streams that move to it.
     HistoryFileWritten "logserver.history_file_written" Common,

@@ -23,6 +23,7 @@ impl Message {
                 view.seats.reconfigure(|configuration| {
                     configuration.level = None;
                     configuration.record = None;
+                    configuration.table_servers.clear();
                 });
                 Some(Self::ClusterView(view))
             }

@@ -35,6 +35,20 @@ pub struct NodeHeartbeat {
     pub cluster: Option<ClusterId>,
 }
 
+/// Proxy to the other proxies, each second while one of them is busy (protocol 17).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct ProxyLoad {
+    /// Its work in the last second, in small transactions.
+    pub load: u64,
+}
+
+/// Proxy to client: later requests should go to a less busy proxy (protocol 17).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
+pub struct UseProxy {
+    /// Among the proxies of the epoch.
+    pub index: u8,
+}
+
 /// Proxy to the other proxies, while its oldest batch is overdue (protocol 17).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct ProxyBacklog {

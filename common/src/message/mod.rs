@@ -17,7 +17,8 @@
 //! log     --FetchBlock--> log server          --FetchedBlock--> log
 //! leader  --Beat, HandOver--> candidate
 //! proxy   --Stalled, Degraded--> leader
-//! proxy   --ProxyBacklog--> proxy
+//! proxy   --ProxyBacklog, ProxyLoad--> proxy
+//! proxy   --UseProxy--> client
 //! log     --LockSource, LogDamaged--> leader
 //! leader  --Lock--> log, --Recruit, Serve--> node --Locked, Recruited--> leader
 //! client  --FindCluster, Status--> node       --ClusterView, StatusReply--> client
@@ -88,9 +89,9 @@ pub use deletions::{VersionReplyWithDeletions, VersionRequestWithDeletions};
 pub use kafka_commit::KafkaCommit;
 #[doc(hidden)]
 pub use ledger::{LedgerExcerpt, ReadLedger};
-#[doc(hidden)]
-pub use link::ProxyBacklog;
 pub use link::{CommitProbe, CommitProbeReply, NodeHeartbeat, PullProbe, PullProbeReply};
+#[doc(hidden)]
+pub use link::{ProxyBacklog, ProxyLoad, UseProxy};
 pub use moves::{MoveCopy, MovePoll, MoveReport};
 #[doc(hidden)]
 pub use pipeline::DurableWithoutReaders;
@@ -295,6 +296,8 @@ messages! {
     223 EndReservation Commit,
     224 RepeatCommit Commit boxed,
     225 ProxyBacklog Control,
+    226 ProxyLoad Control,
+    227 UseProxy Control,
 }
 
 impl Message {

@@ -39,8 +39,7 @@ impl Message {
             Self::CatalogExcerpt(body) => Bytes::from(body.encode_properties()).into(),
             Self::ReadRows(body) => body.query.further_keys.clone().into(),
             Self::Rows(body) => body.encode_payload().into(),
-            // One byte, or none (protocol 4).
-            Self::Configure(body) => Bytes::from_iter(body.wanted.min_replicas).into(),
+            Self::Configure(body) => body.wanted.encode_payload().into(),
             Self::NodeHeartbeat(body) => {
                 Bytes::from_iter(body.cluster.iter().flat_map(|id| id.0.to_le_bytes())).into()
             }
@@ -79,11 +78,7 @@ impl Message {
             Self::CatalogExcerpt(body) => body.decode_properties(&payload).map_err(Error::new)?,
             Self::ReadRows(body) => body.query.further_keys = payload,
             Self::Rows(body) => body.decode_payload(&payload),
-            Self::Configure(_) if payload.len() > 1 => {
-                let error = std::io::Error::other("the payload has more than one byte");
-                return Err(Error::new(error));
-            }
-            Self::Configure(body) => body.wanted.min_replicas = payload.first().copied(),
+            Self::Configure(body) => body.wanted.decode_payload(&payload)?,
             Self::NodeHeartbeat(body) => {
                 body.cluster = payload.first_chunk().map(|id| ClusterId(u128::from_le_bytes(*id)));
             }

@@ -161,7 +161,7 @@ impl Node {
         self.id_scopes.insert(client, scope);
     }
 
-    /// The next job, if any.
+    /// The next job, if any. A proxy can have several, which may finish in any order.
     pub fn take_proxy_job(&mut self, s: &mut Surroundings<'_>) -> Option<ProxyJob> {
         let job = self.take_block_job(s.knobs)?;
         Some(ProxyJob { index: job.batch().proxy, job: Some(job), built: None })

@@ -108,6 +108,13 @@ impl Node {
             first_version: plan.first_version.0,
             proxies: names(&plan.proxies),
             resolvers: names(&resolvers),
+            table_servers: plan
+                .seats
+                .configuration()
+                .table_servers
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             log_servers: names(&plan.log_servers),
             absent: plan.absent.iter().map(ToString::to_string).collect(),
             replication: plan.replication.into(),

@@ -81,6 +81,7 @@ pub(crate) fn make_new(register: &mut RegisterState, definition: &Definition) {
     register.membership.joined = Default::default();
     register.membership.seats.keep_assignments_of(&listed);
     register.membership.seats.reconfigure(|configuration| {
+        configuration.table_servers.retain(|node| listed.contains(node));
         let original = configuration.record.take().unwrap_or_else(|| ClusterRecord::new(id));
         configuration.record =
             Some(ClusterRecord { id, forked_from: Some(original.id), ..original });

@@ -11,6 +11,8 @@ objects! {
         first_version: u64,
         proxies: Vec<String>,
         resolvers: Vec<String>,
+        /// Empty if each table's log servers serve it.
+        table_servers: Vec<String>,
         log_servers: Vec<String> [summary],
         absent: Vec<String> [summary],
         replication: usize [summary],

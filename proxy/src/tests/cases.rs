@@ -565,7 +565,8 @@ fn a_proxy_that_missed_the_news_asks_for_it() {
 
 #[test]
 fn pushes_stay_within_life_of_what_is_known_committed() {
-    let knobs = Knobs { life_versions: 50_000, ..Knobs::small() };
+    // Full batches do not wait for the last flush.
+    let knobs = Knobs { life_versions: 50_000, batch_transactions_max: 1, ..Knobs::small() };
     let mut world = World::serving(one(), knobs, CALM, 1);
     world.cut.push((None, None, "Durable"));
     for number in 1..=8 {

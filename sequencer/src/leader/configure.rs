@@ -1,5 +1,5 @@
-//! Validates and records an operator's request to change the log servers, the replication, `min_replicas` or
-//! the number of proxies and resolvers.
+//! Validates and records an operator's request to change the log servers, the replication, `min_replicas`,
+//! the table servers, or the number of proxies and resolvers.
 //!
 //! ```text
 //! operator --Configure--> Serving --changes--> recover: the claim's CAS holds the new configuration

@@ -33,6 +33,7 @@ impl Leader {
 
     pub(super) fn update_record(&self, cx: &mut Cx<'_>, configuration: &mut Configuration) {
         let mut members = self.cluster.members();
+        configuration.table_servers.retain(|node| members.contains(node));
         if self.cluster.generations().is_empty() {
             members.retain(|node| self.liveness.is_live(*node));
         }

@@ -131,7 +131,8 @@ impl Leader {
 
     /// Chooses the nodes for the roles of one kind. Each role runs on its *home*, the configured node, unless
     /// that node is down, leaving, starved, shunned, or lacks a link to one of `needed`. The substitute is
-    /// the node with the fewest roles of this kind, and then with the fewest in its failure domain.
+    /// the node with the fewest roles of this kind, then one that is neither a log server nor the leader, and
+    /// then the one with the fewest in its failure domain.
     ///
     /// Each attempt that timed out shifts all roles by one node, because two live nodes may be unable to
     /// reach each other, and the same placement would then fail again.
@@ -168,7 +169,7 @@ impl Leader {
             };
             let own = taken.iter().filter(|other| **other == node).count();
             let near = taken.iter().filter(|other| is_near(**other)).count();
-            (own, near, turned(place))
+            (own, self.is_occupied(cx, node), near, turned(place))
         };
         let place = |home: &NodeId| {
             home_of(home).unwrap_or_else(|| {
@@ -179,6 +180,12 @@ impl Leader {
             })
         };
         homes.iter().map(place).collect()
+    }
+
+    /// Whether the node has work for each version already.
+    fn is_occupied(&self, cx: &Cx<'_>, node: NodeId) -> bool {
+        let last = self.cluster.generations().last();
+        node == cx.me.node || last.is_some_and(|last| last.log_servers.contains(&node))
     }
 
     pub(super) fn ask_for_roles(&mut self, cx: &mut Cx<'_>) {

@@ -31,6 +31,7 @@ use std::rc::Rc;
 
 use api::Gateway;
 use client::handle::SessionHandle;
+use client::internal::CompactionShare;
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::retention::Policy;
@@ -62,6 +63,7 @@ pub(crate) struct Workload {
     process_count: usize,
     has_damage: Rc<Cell<bool>>,
     has_old_connections: bool,
+    has_compaction_shares: bool,
     /// The processes that have reached each phase.
     reached: RefCell<BTreeMap<Phase, BTreeSet<NodeId>>>,
     has_typed_table: Cell<bool>,
@@ -102,7 +104,16 @@ impl Workload {
     pub(crate) fn new(process_count: usize, tick: Duration, run: &Shared) -> Self {
         let (has_damage, has_old_connections) = (run.has_damage.clone(), run.has_old_connections());
         let promises = run.services.promises.get().cloned();
-        Self { promises, tick, has_damage, has_old_connections, process_count, ..Self::default() }
+        let has_compaction_shares = run.has_batches_and_jobs();
+        Self {
+            promises,
+            tick,
+            has_damage,
+            has_old_connections,
+            has_compaction_shares,
+            process_count,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn start_process(self: Rc<Self>, node: NodeId, rng: &mut Prng) -> Tasks {
@@ -213,6 +224,7 @@ impl Application {
         let (mut compactor, mut expirer) =
             (TableCompactor::default(), ::tables::Expirer::default());
         compactor.dirty_bytes_min = 0;
+        compactor.space.compactors = (1..=3).map(NodeId).collect();
         compactor.unestimated_bytes_max = 0;
         (compactor.trim_delay, compactor.tombstone_retention) = (self.ticks(20), self.ticks(50));
         while !self.workload.have_all_reached(Phase::Written) {
@@ -226,6 +238,13 @@ impl Application {
             if self.below(8) == 0 {
                 db.unload_tables(0);
             }
+            compactor.share =
+                (self.workload.has_compaction_shares && self.below(2) == 0).then(|| {
+                    CompactionShare {
+                        node: NodeId(1 + self.below(3)),
+                        is_coordinator: self.below(2) == 0,
+                    }
+                });
             for (_, error) in compactor.pass(&self.session, &ages).await.unwrap_or_default() {
                 // Another compactor may have trimmed this one's input.
                 if error.code() != Code::Trimmed {

@@ -259,6 +259,16 @@ fn register_format_8_is_frozen() {
 }
 
 #[test]
+fn the_table_servers_of_register_format_8_are_frozen() {
+    let stored = include_bytes!("../../data/formats/register-8-table-servers");
+    let mut state = RegisterState { epoch: Epoch(9), ..RegisterState::empty() };
+    state.membership.seats = slots_with_record();
+    state.membership.seats.reconfigure(|of| of.table_servers = vec![NodeId(4), NodeId(5)]);
+    assert_eq!((state.encode()[4], &state.encode()[..]), (8, &stored[..]));
+    assert_eq!(RegisterState::decode(stored).unwrap(), state);
+}
+
+#[test]
 fn the_frames_of_protocol_17_are_frozen() {
     use common::message::{ClusterView, NodeView};
     let view = ClusterView {
@@ -306,6 +316,24 @@ fn the_requests_of_protocol_17_are_frozen() {
         RepeatCommit { request: repeated, earlier: RequestId(6) }.into(),
     ];
     assert_eq!(frames(all, 17), REQUESTS_17);
+}
+
+#[test]
+fn the_messages_of_protocol_17_for_more_nodes_are_frozen() {
+    use common::message::{Configure, ProxyLoad, UseProxy};
+    let configure = |table_servers: Option<Vec<NodeId>>, min_replicas| {
+        let mut wanted = Reconfiguration::default();
+        wanted.table_servers = table_servers;
+        wanted.min_replicas = min_replicas;
+        Configure { request: RequestId(1), wanted }.into()
+    };
+    let messages = [
+        ProxyLoad { load: 7 }.into(),
+        UseProxy { index: 2 }.into(),
+        configure(Some(vec![NodeId(4), NodeId(5)]), Some(2)),
+        configure(Some(Vec::new()), None),
+    ];
+    assert_eq!(frames(messages, 17), include_bytes!("../../data/formats/protocol-17-scale"));
 }
 
 #[test]

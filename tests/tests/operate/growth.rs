@@ -1,6 +1,7 @@
 //! Changing log servers, replication and roles of a running cluster.
 
 mod moves;
+mod table_servers;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client::Client;
-use client::internal::LogSpace;
+use client::internal::{CompactionShare, LogSpace};
 use client::snapshot::TableCompactor;
 use common::ages::VersionAges;
 use common::internal::{Setting, Settings};
@@ -54,13 +54,14 @@ struct Setup {
 }
 
 struct RetentionHost {
+    node: NodeId,
     client: Client,
     started: Instant,
     access: Option<Access>,
     settings: watch::Receiver<Settings>,
     ages: RefCell<AgesFile>,
     groups: Rc<Groups>,
-    duty: watch::Sender<tables::Duty>,
+    duty: watch::Sender<tables::Assignment>,
     report: Arc<Mutex<Report>>,
 }
 
@@ -157,6 +158,7 @@ impl Setup {
         spawn_local(row_expiry::run(self.node, client.clone(), self.ages.clone()));
         spawn_local(serve_lookups(client.clone(), self.lookups));
         let host = RetentionHost {
+            node: self.node,
             client,
             started: Instant::now(),
             access: self.access,
@@ -221,7 +223,10 @@ impl retention::Host for RetentionHost {
     }
 
     fn publish(&self, found: &status::Retention) {
-        self.duty.send_replace(found.enforces.then(|| self.ages()));
+        let share = CompactionShare { node: self.node, is_coordinator: found.enforces };
+        // Only a pass can tell whether retention is paused.
+        let is_active = found.enforces || (found.passes > 0 && !found.paused);
+        self.duty.send_replace(is_active.then(|| (share, self.ages())));
         with(&self.report, |report| {
             if found.passes > report.found.passes {
                 report.last_pass = Some(Instant::now());

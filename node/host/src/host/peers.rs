@@ -388,7 +388,7 @@ impl Peers {
             }
             let (name, protocol) = (envelope.message.name(), known.protocol);
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
-            if known.is_client {
+            if known.is_client && !matches!(envelope.message, Message::UseProxy(_)) {
                 let why = format!(
                     "the cluster's configuration needs protocol {}, and the peer supports {protocol}; \
                      upgrade it",

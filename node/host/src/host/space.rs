@@ -30,10 +30,12 @@ pub(super) fn for_proxies(cluster: &Overview) -> SpaceReport {
 pub(super) fn for_compaction(cluster: &Overview, segment_bytes: u64) -> LogSpace {
     // With an archive, evictions free space while a snapshot is written.
     let limited = || log_servers(cluster).filter(|node| !node.archive.enabled);
+    let compactors = cluster.live().filter(|node| node.retention.is_some());
     LogSpace {
         free_bytes: limited().filter_map(free_bytes).collect(),
         is_full: limited().any(is_full),
         segment_bytes,
+        compactors: compactors.filter_map(|node| node_id(&node.node)).collect(),
     }
 }
 

@@ -1,11 +1,11 @@
-//! Compacts tables on the node that enforces retention. A large one does not delay the others.
+//! Compacts this node's share of the tables. A large one does not delay the others.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::internal::{LogSpace, TemporaryDirectory};
+use client::internal::{CompactionShare, LogSpace, TemporaryDirectory};
 use client::snapshot::{self, Compaction, TableCompactor};
 use client::{Client, Error};
 use common::ages::VersionAges;
@@ -32,8 +32,8 @@ const RATE_MIN: u64 = 8 << 20;
 /// In a status.
 const FULL_TABLES_MAX: usize = 1000;
 
-/// The measured ages, while this node enforces retention.
-pub(super) type Duty = Option<Arc<VersionAges>>;
+/// With the measured ages. `None` while retention is paused.
+pub(super) type Assignment = Option<(CompactionShare, Arc<VersionAges>)>;
 
 /// Passes between the compaction and the nodes' statuses.
 #[derive(Clone, Default)]
@@ -64,7 +64,7 @@ struct Task {
 pub(super) async fn compact(
     client: Client,
     groups: Rc<Groups>,
-    duty: watch::Receiver<Duty>,
+    duty: watch::Receiver<Assignment>,
     space: SharedSpace,
     mut compactor: TableCompactor,
 ) {
@@ -72,8 +72,8 @@ pub(super) async fn compact(
     let mut knew_groups = true;
     loop {
         tokio::time::sleep(PASS_INTERVAL).await;
-        let Some(ages) = duty.borrow().clone() else {
-            large.cancel();
+        let Some((share, ages)) = duty.borrow().clone() else {
+            large.retain(|_| false);
             space.lagging_tables.send_replace(Vec::new());
             space.full_tables.send_replace(Vec::new());
             continue;
@@ -98,8 +98,10 @@ pub(super) async fn compact(
                 snapshot::compact(client.handle(), table, &settings).await.map(drop)
             })
         };
+        compactor.share = Some(share);
         compactor.space.clone_from(&space.logs.borrow());
         let failed = compactor.pass_deferring(client.handle(), &ages, offset, defer).await;
+        large.retain(|table| compactor.input_cost(table).is_some());
         space.lagging_tables.send_replace(large.lagging(|table| compactor.input_cost(table)));
         let full = compactor.full_tables().take(FULL_TABLES_MAX).map(|table| table.0);
         space.full_tables.send_replace(full.collect());
@@ -165,9 +167,10 @@ impl LargeCompactions {
         lagging.collect()
     }
 
-    /// They would conflict with those of the node that has taken over.
-    fn cancel(&mut self) {
-        std::mem::take(&mut self.tasks).values().for_each(|task| task.handle.abort());
+    /// The others would conflict with those of the node that has taken over.
+    fn retain(&mut self, is_own: impl Fn(StreamId) -> bool) {
+        let others = self.tasks.extract_if(.., |table, _| !is_own(*table));
+        others.for_each(|(_, task)| task.handle.abort());
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::panic::resume_unwind;
 
 use common::{Code, Refusal};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 pub(super) struct Workers<T> {
     threads_max: usize,
@@ -69,13 +69,22 @@ impl<T: Send + 'static> Workers<T> {
 
     /// `None` while nothing runs.
     pub(super) async fn next(&mut self) -> Option<T> {
-        // A failed assertion must end the node, as on the main thread.
         let done = self.running.join_next().await?;
+        Some(self.finish(done))
+    }
+
+    pub(super) fn try_next(&mut self) -> Option<T> {
+        let done = self.running.try_join_next()?;
+        Some(self.finish(done))
+    }
+
+    fn finish(&mut self, done: Result<(Size, T), JoinError>) -> T {
+        // A failed assertion must end the node, as on the main thread.
         let (size, result) = done.unwrap_or_else(|error| resume_unwind(error.into_panic()));
         self.used.input_bytes -= size.input_bytes;
         self.used.buffer_bytes -= size.buffer_bytes;
         self.start_waiting();
-        Some(result)
+        result
     }
 
     fn start_waiting(&mut self) {

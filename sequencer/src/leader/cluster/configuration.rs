@@ -1,6 +1,9 @@
 //! Computes the configuration that a request leads to, and describes the change of placement in progress.
 
+use std::collections::BTreeSet;
+
 use common::configuration::{Configuration, PlacementChange, ROLE_COUNT_MAX, Reconfiguration};
+use common::internal::{Feature, FeatureLevel};
 use common::membership::{Membership, SlotId, SlotMap};
 use common::message::EpochPlan;
 use common::placement::{Placement, SLOTS_MAX};
@@ -45,6 +48,9 @@ impl Cluster {
         new.proxy_count = role_count("proxies", wanted.proxy_count)?.or(new.proxy_count);
         new.resolver_count = role_count("resolvers", wanted.resolver_count)?.or(new.resolver_count);
         new.min_replicas = wanted.min_replicas.or(new.min_replicas);
+        if let Some(nodes) = &wanted.table_servers {
+            new.table_servers = self.table_servers(&new, nodes)?;
+        }
         if wanted.concerns_placement() {
             let base = new.change.as_ref().filter(|_| !wanted.cancels);
             let change = self.plan_change(cx, membership, base, &current, wanted)?;
@@ -69,6 +75,32 @@ impl Cluster {
             new.file_checksum = Some(self.file_checksum(cx));
         }
         Ok(new)
+    }
+
+    fn table_servers(
+        &self,
+        configuration: &Configuration,
+        wanted: &[NodeId],
+    ) -> Result<Vec<NodeId>, Refusal> {
+        configuration
+            .feature_level()
+            .unwrap_or(FeatureLevel::STORED_MIN)
+            .require(Feature::TableServers)?;
+        self.check_known(wanted)?;
+        let members = self.members();
+        if let Some(node) = wanted.iter().find(|node| !members.contains(node)) {
+            return Err(invalid(format!("{node} is removed")));
+        }
+        Ok(BTreeSet::from_iter(wanted.iter().copied()).into_iter().collect())
+    }
+
+    fn check_known<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Result<(), Refusal> {
+        let known = [self.nodes(), self.state.placed()].concat();
+        let Some(node) = nodes.into_iter().find(|node| !known.contains(node)) else {
+            return Ok(());
+        };
+        let detail = format!("{node} is not in the cluster configuration and has not joined");
+        Err(Refusal::new(Code::UnknownNode, detail))
     }
 
     /// Checks that a new `min_replicas` fits the replication, and that raising it does not stop writes.
@@ -144,13 +176,8 @@ impl Cluster {
         from: &Placement,
         wanted: &Reconfiguration,
     ) -> Result<Vec<NodeId>, Refusal> {
-        let (known, placed) = (self.nodes(), self.state.placed());
         let mut nodes: Vec<NodeId> = from.slot_ids().map(|slot| self.node_in(slot)).collect();
-        let mut named = wanted.add.iter().chain(&wanted.remove);
-        if let Some(node) = named.find(|node| !known.contains(node) && !placed.contains(node)) {
-            let detail = format!("{node} is not in the cluster configuration and has not joined");
-            return Err(Refusal::new(Code::UnknownNode, detail));
-        }
+        self.check_known(wanted.add.iter().chain(&wanted.remove))?;
         nodes.retain(|node| !wanted.remove.contains(node));
         for node in &wanted.add {
             if wanted.remove.contains(node) {

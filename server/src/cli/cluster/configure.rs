@@ -1,4 +1,4 @@
-//! `millrace cluster configure`: changes log servers, replication and the number of roles while serving.
+//! `millrace cluster configure`: changes log servers, replication, table servers and the number of roles while serving.
 
 use std::time::{Duration, Instant};
 
@@ -7,6 +7,7 @@ use clap::Args;
 use cli_support::units::parse_seconds;
 use common::NodeId;
 use common::configuration::Reconfiguration;
+use common::internal::Feature;
 use serde_json::json;
 use status::{Change, Leadership, Plan};
 
@@ -50,6 +51,9 @@ pub(crate) struct ConfigureArgs {
     /// Number of resolvers.
     #[arg(long, value_name = "COUNT")]
     resolvers: Option<u8>,
+    /// The nodes that serve and compact tables. Without a value, each table's log servers do.
+    #[arg(long, value_name = "NODE", value_parser = node_id, value_delimiter = ',', num_args = 0..)]
+    table_servers: Option<Vec<u64>>,
     /// Needed only with a leader of 0.2.0, which rebuilds logs for a change.
     #[arg(long)]
     allow_single_replica: bool,
@@ -70,6 +74,10 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
         let wanted = args.wanted();
         if wanted != Reconfiguration::default() {
             let client = args.connect.open().await?;
+            // A node of an earlier release would never get the request.
+            if wanted.table_servers.is_some() {
+                client.handle().require(Feature::TableServers).await?;
+            }
             client.configure(wanted).await?;
             client.close().await;
         }
@@ -92,6 +100,7 @@ pub(super) fn run(args: &ConfigureArgs, output: Output) -> Result<Exit> {
             "min_replicas": plan.min_replicas,
             "proxies": plan.proxies,
             "resolvers": plan.resolvers,
+            "table_servers": plan.table_servers,
             "change": seen.json()["change"],
             "warnings": warnings,
         });
@@ -108,6 +117,8 @@ impl ConfigureArgs {
         (wanted.replication, wanted.spread) = (self.replication, self.spread);
         wanted.min_replicas = self.min_replicas;
         (wanted.proxy_count, wanted.resolver_count) = (self.proxies, self.resolvers);
+        wanted.table_servers =
+            self.table_servers.as_ref().map(|of| of.iter().copied().map(NodeId).collect());
         (wanted.allows_single_replica, wanted.cancels) = (self.allow_single_replica, self.cancel);
         wanted
     }
@@ -153,6 +164,9 @@ fn text(plan: &Plan, change: Option<&Change>) -> String {
     ];
     if let Some(minimum) = plan.min_replicas {
         lines.insert(2, format!("min replicas {minimum}"));
+    }
+    if !plan.table_servers.is_empty() {
+        lines.push(format!("tables       {}", plan.table_servers.join(", ")));
     }
     lines.extend(change.map(|change| format!("changing     {}", change_text(change))));
     lines.join("\n")

@@ -29,7 +29,7 @@ pub(crate) enum ClusterVerb {
     StartLocal(local::StartLocalArgs),
     /// Shows the epoch, the role assignments and the cause of the last recovery.
     Describe(ReachArgs),
-    /// Changes log servers, replication or the number of proxies and resolvers while serving.
+    /// Changes log servers, replication, table servers or the number of proxies and resolvers while serving.
     Configure(configure::ConfigureArgs),
     /// Makes a stopped standalone node, with its data, a node of a new cluster.
     Adopt(recover::AdoptArgs),

@@ -201,10 +201,11 @@ impl Shell {
             }
         }
         if let Message::Configure(asked) = &envelope.message {
-            let feature = asked
-                .wanted
-                .min_replicas
-                .map_or(Feature::Reconfiguration, |_| Feature::MinReplicas);
+            let feature = match &asked.wanted {
+                wanted if wanted.table_servers.is_some() => Feature::TableServers,
+                wanted if wanted.min_replicas.is_some() => Feature::MinReplicas,
+                _ => Feature::Reconfiguration,
+            };
             if let Err(refusal) = self.feature_level().require(feature) {
                 return self.peers.refuse(envelope.from, asked.request, refusal);
             }

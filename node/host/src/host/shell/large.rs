@@ -74,6 +74,13 @@ impl Jobs {
 }
 
 impl Shell {
+    /// All later commits wait for these, so no other event may delay them.
+    pub(super) fn take_built_blocks(&mut self) {
+        while let Some(done) = self.jobs.blocks.try_next() {
+            self.handle_done(done);
+        }
+    }
+
     pub(super) fn handle_done(&mut self, done: Done) {
         match done {
             Done::Permission(request, lookup) => self.authorize([(request, lookup)]),

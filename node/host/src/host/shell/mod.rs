@@ -162,6 +162,7 @@ impl Shell {
         self.step(Input::Start);
         let mut turn_began = Instant::now();
         loop {
+            self.take_built_blocks();
             self.take_completions();
             self.take_events();
             // Answers leave before consumers are served, which a timer asks for; and what has come meanwhile
