@@ -2,6 +2,7 @@
 
 mod batch;
 mod bugs;
+mod ceiling;
 mod coverage;
 mod explore;
 mod minimize;
@@ -82,6 +83,8 @@ enum Verb {
     },
     /// Count messages and bytes per commit without faults, e.g. `sim traffic --log-servers 3,9,27`
     Traffic(traffic::TrafficArgs),
+    /// Measure the commits a second of saturated clusters in virtual time, e.g. `sim ceiling --nodes 3,9`
+    Ceiling(ceiling::CeilingArgs),
     /// Print each seed's trace hash, to compare processes and builds
     Hashes {
         /// The seeds, `from..to`, to excluded
@@ -216,6 +219,7 @@ impl Command {
             Verb::Bugs(args) => bugs::find_bugs(&args)?,
             Verb::Explore(args) => explore::explore_scopes(&args)?,
             Verb::Bench { seeds, think_ms } => batch::bench(seeds, think_ms),
+            Verb::Ceiling(args) => ceiling::measure_ceilings(&args),
             Verb::Traffic(args) => traffic::count_traffic(&args)?,
             Verb::Hashes { seeds } => batch::print_hashes(seeds),
             Verb::Marks { seeds, jobs } => list_marks(seeds, jobs),

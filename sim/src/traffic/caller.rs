@@ -1,4 +1,4 @@
-//! A client session that keeps one call in flight. The first client also creates the streams.
+//! A client session that keeps its calls in flight. The first client also creates the streams.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,11 +7,11 @@ use client::Error;
 use client::Transaction;
 use client::internal::{Response, SessionInput};
 use client::session::{CallId, Session};
-use common::wire::{Envelope, PROTOCOL_MIN};
+use common::wire::{Envelope, PROTOCOL, PROTOCOL_MIN};
 use common::{Cx, Epoch, Knobs, NodeId, Peer, Role, StreamId, Timer};
 use sequencer::leader::Topology;
 
-use super::{Load, RECORD_BYTES};
+use super::Load;
 use crate::process::{Effect, Input, Process, Step, TimerKey};
 use crate::workload::{FIRST_CLIENT, session_effect, stream_name};
 
@@ -26,13 +26,18 @@ pub(super) struct Calls {
     pub(super) completed: u64,
     pub(super) ready_clients: u64,
     pub(super) failure: Option<String>,
+    /// All clients begin with the last proxy.
+    pub(super) is_uneven: bool,
     streams: Vec<StreamId>,
     streams_wanted: u64,
+    record_bytes: usize,
+    /// The calls that each client keeps in flight, in shared requests. Without it, one of protocol 1.
+    window: Option<u64>,
 }
 
 impl Calls {
-    pub(super) fn new(streams_wanted: u64) -> Self {
-        Self { streams_wanted, ..Self::default() }
+    pub(super) fn new(streams_wanted: u64, record_bytes: usize, window: Option<u64>) -> Self {
+        Self { streams_wanted, record_bytes, window, ..Self::default() }
     }
 }
 
@@ -53,12 +58,14 @@ impl Process for Caller {
         let (knobs, mut out) = (self.knobs.clone(), Vec::new());
         let (now, wall, me) = (step.now, step.wall, step.me.endpoint(Role::Client));
         let cx = &mut Cx { now, wall, knobs: &knobs, rng: step.rng, me, out: &mut out };
+        let window = self.calls.borrow().window;
+        self.session.begin_burst();
         match input {
             Input::Boot => step.out.push(Effect::Dial(self.proxy)),
             Input::Connected { node, me } => {
                 let me = me.endpoint(Role::Client);
-                self.session
-                    .handle(cx, SessionInput::Connected { node, me, protocol: PROTOCOL_MIN });
+                let protocol = window.map_or(PROTOCOL_MIN, |_| PROTOCOL);
+                self.session.handle(cx, SessionInput::Connected { node, me, protocol });
                 if node.node == self.proxy {
                     self.session.read_version(cx, self.last_call);
                 }
@@ -67,7 +74,7 @@ impl Process for Caller {
                 let Envelope { from, epoch, message, .. } = *envelope;
                 self.session.handle(cx, SessionInput::Message { from, epoch, message });
             }
-            Input::Timer(START) => self.call(cx),
+            Input::Timer(START) => (0..window.unwrap_or(1)).for_each(|_| self.call(cx)),
             Input::Timer(key) => self.session.handle(cx, SessionInput::Timer(key.timer)),
             other => self.calls.borrow_mut().failure = Some(format!("{me:?}: {other:?}")),
         }
@@ -76,6 +83,7 @@ impl Process for Caller {
             step.out.extend(self.other_nodes.drain(..).map(Effect::Dial));
             self.handle_completion(cx, result);
         }
+        self.session.end_burst(cx);
         if let Some(refused) = self.session.take_results().next() {
             self.calls.borrow_mut().failure = Some(format!("{me:?}: {refused:?}"));
         }
@@ -86,7 +94,8 @@ impl Process for Caller {
 impl Caller {
     pub(super) fn new(me: Peer, topology: &Topology, calls: Rc<RefCell<Calls>>) -> Self {
         let (index, proxies) = ((me.node.0 - FIRST_CLIENT) as usize, &topology.proxies);
-        let proxy = proxies[proxies.len() - 1 - index % proxies.len()];
+        let index = if calls.borrow().is_uneven { 0 } else { index % proxies.len() };
+        let proxy = proxies[proxies.len() - 1 - index];
         Self {
             session: Session::new(me.endpoint(Role::Client)),
             knobs: Knobs::default(),
@@ -127,7 +136,7 @@ impl Caller {
             Load::Idle => {}
             Load::Commit => {
                 let mut transaction = Transaction::new();
-                transaction.append(*cx.rng.pick(&calls.streams), vec![b'x'; RECORD_BYTES]);
+                transaction.append(*cx.rng.pick(&calls.streams), vec![b'x'; calls.record_bytes]);
                 self.session.commit(cx, self.last_call, transaction);
             }
             Load::ReadVersion => self.session.read_version(cx, self.last_call),

@@ -9,8 +9,8 @@ use common::{Endpoint, Knobs, Message, Note, Peer, Prng};
 use node::Node;
 use sequencer::leader::Topology;
 
-use super::Volume;
 use super::caller::{Caller, Calls};
+use super::{Volume, ceiling};
 use crate::cluster::NodeProcess;
 use crate::process::{Effect, Input, Process, Spawn, Step};
 use crate::workload::FIRST_CLIENT;
@@ -20,10 +20,14 @@ pub(super) struct MeteredCluster {
     topology: Topology,
     calls: Rc<RefCell<Calls>>,
     counts: Rc<RefCell<Counts>>,
+    /// Whether the nodes' work takes time.
+    has_costs: bool,
 }
 
 pub(super) struct Metered {
     process: Box<dyn Process>,
+    /// The time that the world has not charged yet. `None` if its work takes none.
+    busy_ns: Option<u64>,
     counts: Rc<RefCell<Counts>>,
 }
 
@@ -35,6 +39,7 @@ pub(super) struct Counts {
     pub(super) between_nodes: BTreeMap<&'static str, Volume>,
     pub(super) with_clients: BTreeMap<&'static str, Volume>,
     pub(super) by_node: BTreeMap<u64, Volume>,
+    pub(super) busy_ns: BTreeMap<u64, u64>,
 }
 
 impl MeteredCluster {
@@ -42,8 +47,9 @@ impl MeteredCluster {
         topology: Topology,
         calls: Rc<RefCell<Calls>>,
         counts: Rc<RefCell<Counts>>,
+        has_costs: bool,
     ) -> Self {
-        Self { topology, calls, counts }
+        Self { topology, calls, counts, has_costs }
     }
 }
 
@@ -54,18 +60,29 @@ impl Spawn for MeteredCluster {
         let process: Box<dyn Process> = if me.node.0 >= FIRST_CLIENT {
             Box::new(Caller::new(me, &self.topology, self.calls.clone()))
         } else {
-            let node = Node::new(me, Some(self.topology.clone())).with_cluster_log(me.node);
+            let node = Node::new(
+                me,
+                self.topology.candidates.contains(&me.node).then(|| self.topology.clone()),
+            )
+            .with_cluster_log(me.node);
             let node = node.with_peers(self.topology.nodes());
             Box::new(NodeProcess::new(node, Knobs::default()))
         };
-        Metered { process, counts: self.counts.clone() }
+        let busy_ns = (self.has_costs && me.node.0 < FIRST_CLIENT).then_some(0);
+        Metered { process, busy_ns, counts: self.counts.clone() }
     }
 }
 
 impl Process for Metered {
     fn step(&mut self, step: &mut Step<'_>, input: Input) {
+        let input_ns = ceiling::input_ns(step.me.node, &input);
         self.process.step(step, input);
         let mut counts = self.counts.borrow_mut();
+        if let Some(busy_ns) = &mut self.busy_ns {
+            let step_ns = input_ns + step.out.iter().map(ceiling::effect_ns).sum::<u64>();
+            *busy_ns += step_ns;
+            *counts.busy_ns.entry(step.me.node.0).or_default() += step_ns;
+        }
         for effect in step.out.iter() {
             match effect {
                 Effect::Send(envelope) => counts.add(envelope),
@@ -73,6 +90,10 @@ impl Process for Metered {
                 _ => {}
             }
         }
+    }
+
+    fn take_busy_ns(&mut self) -> u64 {
+        self.busy_ns.as_mut().map_or(0, core::mem::take)
     }
 }
 

@@ -5,6 +5,8 @@
 //! encoded.
 
 mod caller;
+#[doc(hidden)]
+pub mod ceiling;
 mod meter;
 
 use std::cell::RefCell;
@@ -105,11 +107,21 @@ pub struct Measurement {
 /// # Errors
 /// If the cluster does not start, a call fails, a node halts or a recovery occurs.
 pub fn measure(setup: &Setup) -> Result<Vec<Measurement>, String> {
-    let mut run = TrafficRun::start(setup)?;
-    let mut all = vec![run.measure(Load::Idle, 0, IDLE_MS)?];
+    let layout = Layout {
+        nodes: setup.log_servers,
+        candidates: setup.log_servers,
+        proxies: (1..=setup.proxies).collect(),
+        log_servers: (1..=setup.log_servers).collect(),
+        replication: REPLICATION,
+        ..Layout::single()
+    };
+    let clients = setup.callers.iter().copied().max().unwrap_or(1);
+    let calls = Calls::new(setup.streams, RECORD_BYTES, None);
+    let mut run = TrafficRun::start(&layout, calls, clients, false)?;
+    let mut all = vec![run.measure(Load::Idle, 0, IDLE_MS)?.0];
     for load in [Load::Commit, Load::ReadVersion] {
         for callers in &setup.callers {
-            all.push(run.measure(load, *callers, setup.duration_ms)?);
+            all.push(run.measure(load, *callers, setup.duration_ms)?.0);
         }
     }
     Ok(all)
@@ -144,33 +156,25 @@ struct TrafficRun {
 }
 
 impl TrafficRun {
-    fn start(setup: &Setup) -> Result<Self, String> {
-        let layout = Layout {
-            nodes: setup.log_servers,
-            candidates: setup.log_servers,
-            proxies: (1..=setup.proxies).collect(),
-            log_servers: (1..=setup.log_servers).collect(),
-            replication: REPLICATION,
-            ..Layout::single()
-        };
+    fn start(layout: &Layout, calls: Calls, clients: u64, has_costs: bool) -> Result<Self, String> {
         let (latency_ns, barrier_ns) = (NETWORK_US * 1000, FSYNC_US * 1000);
         let profile = Profile {
             network: NetworkProfile { latency_ns, tail_factor: 1, ..NetworkProfile::default() },
             disk: DiskProfile { barrier_ns, tail_factor: 1, ..DiskProfile::default() },
             ..Profile::default()
         };
-        let calls = Rc::new(RefCell::new(Calls::new(setup.streams)));
+        let calls = Rc::new(RefCell::new(calls));
         let counts = Rc::<RefCell<Counts>>::default();
-        let cluster = MeteredCluster::new(layout.topology(), calls.clone(), counts.clone());
+        let cluster =
+            MeteredCluster::new(layout.topology(), calls.clone(), counts.clone(), has_costs);
         let world = World::new(profile, Randomness::new(0), cluster, false);
-        let log_servers = setup.log_servers;
+        let log_servers = layout.log_servers.len() as u64;
         let mut run = Self { world, log_servers, calls, counts, has_started: false };
 
         // The head start exceeds the jitter of the first election timeout, so n1 leads at every size.
         run.world.start(LEADER);
         run.advance(Knobs::default().leader_silence_ms + WARM_UP_MS)?;
-        let clients = setup.callers.iter().copied().max().unwrap_or(1);
-        for node in (2..=log_servers).chain(FIRST_CLIENT..FIRST_CLIENT + clients) {
+        for node in (2..=layout.nodes).chain(FIRST_CLIENT..FIRST_CLIENT + clients) {
             run.world.start(NodeId(node));
         }
         while run.calls.borrow().ready_clients < clients {
@@ -183,7 +187,13 @@ impl TrafficRun {
         Ok(run)
     }
 
-    fn measure(&mut self, load: Load, callers: u64, ms: u64) -> Result<Measurement, String> {
+    /// Also returns the CPU time of each node.
+    fn measure(
+        &mut self,
+        load: Load,
+        callers: u64,
+        ms: u64,
+    ) -> Result<(Measurement, BTreeMap<u64, u64>), String> {
         self.calls.borrow_mut().load = load;
         for client in FIRST_CLIENT..FIRST_CLIENT + callers {
             self.world.fire(NodeId(client), START);
@@ -196,7 +206,7 @@ impl TrafficRun {
         self.calls.borrow_mut().load = Load::Idle;
         self.advance(WARM_UP_MS)?;
         let checks = counts.liveness_checks.len() as u64;
-        Ok(Measurement {
+        let measurement = Measurement {
             log_servers: self.log_servers,
             load,
             callers,
@@ -206,7 +216,8 @@ impl TrafficRun {
             between_nodes: counts.between_nodes,
             with_clients: counts.with_clients,
             by_node: counts.by_node,
-        })
+        };
+        Ok((measurement, counts.busy_ns))
     }
 
     fn advance(&mut self, ms: u64) -> Result<(), String> {
@@ -239,6 +250,21 @@ mod tests {
     fn assert_near(total: u64, count: u64, expected: u64) {
         let is_near = total.abs_diff(expected * count) * 10 <= expected * count;
         assert!(count > 0 && is_near, "{total} / {count} is not within 10 % of {expected}");
+    }
+
+    #[test]
+    fn the_clients_of_one_proxy_spread_over_all_and_then_stay() {
+        let nodes = vec![1, 2, 3];
+        let (proxies, log_servers) = (nodes.clone(), nodes);
+        let layout = Layout { nodes: 3, proxies, log_servers, replication: 3, ..Layout::single() };
+        let mut calls = Calls::new(1, 10, Some(1));
+        calls.is_uneven = true;
+        let mut run = TrafficRun::start(&layout, calls, 6, false).unwrap();
+        let moves = [8000, 3000].map(|ms| {
+            let (measured, _) = run.measure(Load::Commit, 6, ms).unwrap();
+            measured.with_clients.get("UseProxy").map_or(0, |of| of.messages)
+        });
+        assert!(matches!(moves, [4..=6, 0]), "{moves:?}");
     }
 
     #[test]
