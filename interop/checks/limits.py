@@ -6,18 +6,24 @@ It also measures the longest pause of small commits beside each request, so run 
 import resource
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from subprocess import PIPE
 
 from interop.checks.reader_costs import install_package
-from interop.harness import DIE_WITH_PARENT, Context, expect, run
+from interop.harness import DIE_WITH_PARENT, Context, Server, expect, run, wait_until
 from interop.limits import api, kafka, native
 from interop.millrace import Millrace
 from interop.sql.frontend import Frontend
 
 BUDGET_BYTES = 1_000_000_000
-# Beside Kafka, TCP has a quarter of the open files. More QUIC clients would keep two cores busy.
-CONNECTIONS = {"tcp": min(7000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4 - 100), "quic": 2500}
+# Stored state has no share of the budget, so its limits need the one for which they are stated.
+FULL_BUDGET_BYTES = 8 << 30
+OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+# Seven eighths of --connections-max, less the nodes' own clients.
+CLIENTS = 7100
+# Beside Kafka, TCP has a quarter of the open files. Further clients use QUIC.
+TCP_CLIENTS = min(CLIENTS - 2000, OPEN_FILES // 4 - 100)
 POLICY = """
 [principals.anonymous]
 monitor = true
@@ -49,34 +55,64 @@ for _ in sys.stdin:
 """
 
 
+Command = Sequence[str]
+Steps = dict[str, Callable[[], object]]
+
+
 def check(context: Context) -> str:
+    python = ("env", f"PYTHONPATH={install_package(context)}", sys.executable, "-c")
+    results = []
+    for budget_bytes, steps_of in ((BUDGET_BYTES, requests), (FULL_BUDGET_BYTES, stored_state)):
+        with Context(context.subdirectory("cluster"), context.options) as own:
+            cluster = start(own, budget_bytes)
+            reach = (str(cluster.authority.certificate), *cluster.native.values())
+
+            def program(text: str, reach: Sequence[str] = reach) -> Command:
+                return (*python, CONNECT + text, *reach)
+
+            steps = steps_of(cluster, program)
+            results.append(measure(cluster, steps, program(SMALL_COMMITS), budget_bytes))
+    return "; ".join(results)
+
+
+def start(context: Context, budget_bytes: int) -> Millrace:
     policy = context.directory / "policy.toml"
     policy.write_text(POLICY)
-    options = ["--memory-bytes", str(BUDGET_BYTES), "--policy", str(policy)]
+    options = ["--memory-bytes", str(budget_bytes), "--policy", str(policy)]
     cluster = Millrace(context, 3, profile="release", api=True, replication=3, options=options)
     cluster.wait_until_replicated()
+    return cluster
+
+
+def requests(cluster: Millrace, program: Callable[[str], Command]) -> Steps:
     cluster.cli("stream", "create", "compressed")
     cluster.cli("stream", "compress", "compressed", "zstd")
-    frontend = Frontend(context, cluster, profile="release", identity=cluster.identities[1])
-    python = ("env", f"PYTHONPATH={install_package(context)}", sys.executable, "-c")
-    reach = (str(cluster.authority.certificate), *cluster.native.values())
-    programs = {name: CONNECT + native.PRELUDE + text for name, text in native.PROGRAMS.items()}
-    steps: dict[str, Callable[[], object]] = {
-        # These come first, because each of their clients reads the whole catalog.
-        **{f"{over.upper()} connections": partial(connect, cluster, over) for over in CONNECTIONS},
-        **{name: partial(run, *python, text, *reach) for name, text in programs.items()},
+    frontend = Frontend(cluster.context, cluster, profile="release", identity=cluster.identities[1])
+    return {
+        # This comes first, because each of its clients reads the whole catalog.
+        "native connections": partial(connect, cluster),
+        **{name: partial(run, *program(native.PRELUDE + text)) for name, text in native.PROGRAMS.items()},
         "COPY": partial(copy, frontend),
+        "API connections": partial(api.connect, cluster, min(4096, OPEN_FILES // 8)),
         "API items": partial(api.append_items, cluster),
         "an API range delete": partial(api.delete_range, cluster),
         "API table readers": partial(api.read_tables, cluster),
         "unread API pulls": partial(api.stall_pulls, cluster),
+        "Kafka connections": partial(kafka.connect, cluster, min(4096, OPEN_FILES // 2)),
         "a Kafka batch": partial(kafka.produce, cluster),
         "a Kafka transaction": partial(kafka.transact, cluster),
         "a long Kafka transaction": partial(kafka.transact_in_bulk, cluster),
         "a Kafka group": partial(kafka.join_group, cluster),
     }
-    command = [*DIE_WITH_PARENT, *python, CONNECT + SMALL_COMMITS, *reach]
-    small = context.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+
+
+def stored_state(_: Millrace, program: Callable[[str], Command]) -> Steps:
+    return {"all cursors": partial(run, *program(native.ALL_CURSORS), seconds=3600)}
+
+
+def measure(cluster: Millrace, steps: Steps, small_commits: Command, budget_bytes: int) -> str:
+    process = subprocess.Popen([*DIE_WITH_PARENT, *small_commits], stdin=PIPE, stdout=PIPE)
+    small = cluster.context.enter_context(process)
     servers = cluster.servers.values()
     epoch, pauses_ms, peak_mb = cluster.status(1)["epoch"], [], 0.0
     for name, step in steps.items():
@@ -88,8 +124,8 @@ def check(context: Context) -> str:
         peak_mb = max(server.proc_field("status", "VmHWM") for server in servers) * 1024 / 1e6
         print(f"{name}: pause {pauses_ms[-1]:.0f} ms, step {step_ms:.0f} ms, {peak_mb:.0f} MB", flush=True)
         expect(all(status["epoch"] == epoch for status in statuses), f"{name} has ended the epoch")
-        expect(peak_mb * 1e6 < BUDGET_BYTES, f"{name} has taken {peak_mb:.0f} MB")
-    return f"{len(steps)} requests in one epoch and {peak_mb:.0f} MB; longest pause {max(pauses_ms):.0f} ms"
+        expect(peak_mb * 1e6 < budget_bytes, f"{name} has taken {peak_mb:.0f} MB")
+    return f"{len(steps)} in one epoch and {peak_mb:.0f} MB, longest pause {max(pauses_ms):.0f} ms"
 
 
 def longest_pause_ms(small: subprocess.Popen[bytes]) -> float:
@@ -100,12 +136,23 @@ def longest_pause_ms(small: subprocess.Popen[bytes]) -> float:
     return float(small.stdout.readline()) * 1000
 
 
-def connect(cluster: Millrace, transport: str) -> None:
-    """To one proxy alone, so that one host can run the clients beside the nodes."""
-    address, count = f"{transport}://{cluster.native[min(cluster.leader(), 2)]}", CONNECTIONS[transport]
-    reach = (f"--connect={address}", "--no-discovery", "--tls-ca", cluster.authority.certificate)
-    load = (f"--clients={count}", f"--connections={count}", "--seconds=2")
-    run(cluster.binary, "bench", "append", *reach, *load, seconds=600)
+def connect(cluster: Millrace) -> None:
+    """To one proxy alone, so that one host can run the clients beside the nodes. All end at once."""
+    node = min(cluster.leader(), 2)
+    with Context(cluster.context.subdirectory("clients"), cluster.context.options) as own:
+        for transport, count in (("tcp", TCP_CLIENTS), ("quic", CLIENTS - TCP_CLIENTS)):
+            reach = (f"--connect={transport}://{cluster.native[node]}", "--no-discovery")
+            load = (f"--clients={count}", f"--connections={count}", "--seconds=3600")
+            command = (cluster.binary, "bench", "append", "--tls-ca", cluster.authority.certificate)
+            Server(own, own.directory / f"{transport}.log", *command, *reach, *load)
+
+        def has_all() -> bool:
+            network = cluster.status(node)["network"]
+            return bool(network["tcp_connections"] + network["quic_connections"] > CLIENTS)
+
+        wait_until("all connections", has_all, 1, 600)
+        wanted = cluster.status(node)["counters"]["commits"] + 5 * CLIENTS
+        wait_until("their commits", lambda: cluster.status(node)["counters"]["commits"] > wanted, 1)
 
 
 def copy(frontend: Frontend) -> None:

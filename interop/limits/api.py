@@ -8,6 +8,21 @@ from http.client import HTTPConnection, HTTPResponse
 from interop.harness import HANG_SECONDS, Failure, expect, wait_until
 from interop.millrace import Millrace
 
+HEADERS = {"Content-Type": "application/json"}
+
+
+def connect(cluster: Millrace, count: int) -> None:
+    """Each connection has a call open before any response is read."""
+    call(cluster, "create-stream", {"name": "calls"})
+    body = json.dumps({"appends": [{"stream": "calls", "value": "x"}]})
+    with ExitStack() as stack:
+        connections = [stack.enter_context(open_connection(cluster)) for _ in range(count)]
+        for connection in connections:
+            connection.request("POST", "/v1/append", body, HEADERS)
+        for connection in connections:
+            with connection.getresponse() as response:
+                expect(response.status == 200, f"append: {response.read()!r}")
+
 
 def append_items(cluster: Millrace) -> None:
     call(cluster, "append", {"appends": [{"stream": "events", "value": "x" * 190}] * 199_990})
@@ -55,9 +70,13 @@ def call(cluster: Millrace, method: str, request: object) -> None:
 
 
 def send(connections: ExitStack, cluster: Millrace, method: str, request: object) -> HTTPResponse:
-    connection = connections.enter_context(closing(HTTPConnection(cluster.api[1], timeout=HANG_SECONDS)))
-    connection.request("POST", f"/v1/{method}", json.dumps(request), {"Content-Type": "application/json"})
+    connection = connections.enter_context(open_connection(cluster))
+    connection.request("POST", f"/v1/{method}", json.dumps(request), HEADERS)
     response = connections.enter_context(connection.getresponse())
     if response.status != 200:
         raise Failure(f"{method}: {response.read().decode()}")
     return response
+
+
+def open_connection(cluster: Millrace) -> closing[HTTPConnection]:
+    return closing(HTTPConnection(cluster.api[1], timeout=HANG_SECONDS))

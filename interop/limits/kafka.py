@@ -1,4 +1,4 @@
-"""Kafka's largest batch, topic, transactions and group."""
+"""Kafka's largest batch, topic, transactions and group, and its most connections."""
 
 import os
 from contextlib import ExitStack
@@ -13,6 +13,17 @@ from interop.wire import Connection, Message, succeeded
 PARTITIONS = {"wide-0": 4096, "wide-1": 4096, "wide-2": 1807}
 RECORD_BYTES = 900_000
 MEMBERS = 1000
+
+
+def connect(cluster: Millrace, count: int) -> None:
+    """Each connection has a request open before any response is read."""
+    with ExitStack() as stack:
+        address = cluster.bootstrap.split(",")[0]
+        connections = [stack.enter_context(Connection(address)) for _ in range(count)]
+        for number, connection in enumerate(connections):
+            connection.send("FindCoordinator", key=f"group-{number}")
+        for connection in connections:
+            succeeded(connection.receive())
 
 
 def produce(cluster: Millrace) -> None:

@@ -67,3 +67,15 @@ asyncio.run(main())
 db.table("wide", columns="k int primary key" + "".join(f", c{n:04} int" for n in range(7000)))
 """,
 }
+# Runs without the prelude, until the principal has its share of the cursors.
+ALL_CURSORS = """
+streams, count = [db.stream(f"{n:0200}") for n in range(20_000)], 0
+try:
+    for name in range(256):
+        for some in (streams[:10_000], streams[10_000:]):
+            db.subscribe(f"{name:0199}{count // 10_000 % 2}", some, start="newest").close()
+            count += len(some)
+except millrace.Error as error:
+    assert error.name == "limit_exceeded", error
+assert 1 << 22 <= count < 256 * len(streams), count
+"""
