@@ -48,7 +48,9 @@ class Millrace:
         gateway: bool = True,
         api: bool = False,
         roles: str = TWO_PROXIES,
+        log_servers: int | None = None,
     ) -> None:
+        self.log_server_count = log_servers
         self.context = context
         self.gateway, self.has_http, self.has_api = gateway, http, api
         self.name, self.replication, self.roles = "interop", replication, roles
@@ -164,10 +166,11 @@ class Millrace:
     def write_configuration(self) -> None:
         """Lists all current nodes, which must be stopped."""
         nodes = list(self.native)
+        logs = nodes[: self.log_server_count]
         roles = Template(self.roles).substitute(first=nodes[0], second=nodes[1])
         text = (
             f'cluster = "{self.name}"\nregister = "{self.register}"\nca = "ca.pem"\n'
-            f"leaders = {nodes}\nlog_servers = {nodes}\nreplication = {self.replication}\n{roles}"
+            f"leaders = {logs}\nlog_servers = {logs}\nreplication = {self.replication}\n{roles}"
         )
         for node, address in self.native.items():
             text += f'[[nodes]]\nid = {node}\naddress = "{address}"\n'

@@ -104,6 +104,8 @@ CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLIC
 BENCHMARKS = {
     "compare": Benchmark(25, "cargo java venv postgres etcd", module("compare"), tables.compare),
     "replicated": Benchmark(8, "", module("replicated"), tables.replicated),
+    "dml": Benchmark(12, "postgres venv", module("dml"), tables.dml),
+    "scale": Benchmark(8, "venv", module("scale"), tables.scale),
     "pauses": Benchmark(
         2, "cargo root postgres", ignored_tests("faults::pauses::after_kills"), tables.pauses
     ),
@@ -148,6 +150,8 @@ SETTINGS = {
         "--rounds 1 --seconds 0.2 --jvm-warm-up-seconds 0 --workloads append-1",
     ),
     "replicated": ("--rounds 3", "--rounds 1"),
+    "dml": ("--rounds 3", "--rounds 1"),
+    "scale": ("--rounds 3", "--rounds 1"),
     "counter": ("--rounds 3 --seconds 2", "--rounds 1 --seconds 0.2"),
     "queue": ("--rounds 3 --jobs 1000000", "--rounds 1 --jobs 5000"),
     "kafka": ("--memory-seconds 0 --records 200000", "--memory-seconds 0 --records 2000 --partitions 1"),
@@ -166,4 +170,5 @@ CHECK_NAMES = {
     "bench_transactions": "kafka-transactions",
     "compare": "compare",
     "mtu": "mtu",
+    "sql_speed": "dml",
 }

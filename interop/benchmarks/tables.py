@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from statistics import median
+from statistics import median, mode
 
 from interop.benchmarks.comparison.report import COST_COLUMNS, cost_cells
 from interop.benchmarks.comparison.workloads import SYSTEMS, WORKLOADS
@@ -238,6 +238,33 @@ def streams(results: list[Figures], unit: str = "streams") -> Rows:
         if key in few:
             cells = " | ".join(form.format(run[key] / scale) for run in (few, many))
             yield f"{title} | {cells} | {many[key] / few[key]:.2f}"
+
+
+def dml(results: list[Figures]) -> Rows:
+    costs = "CPU µs | times PostgreSQL | disk bytes | versions"
+    yield f"load | replicas | per second | times PostgreSQL | {costs}"
+    for (replicas, load), group in groupby(results, itemgetter("replicas", "load")):
+        runs = list(group)
+        own, peer = ([run for run in runs if run["system"] == name] for name in ("Millrace", "PostgreSQL"))
+        cells = [load, str(replicas)]
+        for name in ("per_s", "cpu_us"):
+            (value,), (other,) = medians(own, name), medians(peer, name)
+            cells += [number(value), number(value / other)]
+        yield " | ".join([*cells, *map(number, medians(own, "disk_bytes versions"))])
+
+
+def scale(results: list[Figures]) -> Rows:
+    yield "load | nodes | busiest thread | its CPU µs | ceiling per second | times three nodes | all CPU µs"
+    for load in dict.fromkeys(run["load"] for run in results):
+        of_load = [run for run in results if run["load"] == load]
+        three, nine = ([run for run in of_load if run["nodes"] == nodes] for nodes in (3, 9))
+        for runs in (three, nine):
+            busiest_us, cpu_us = medians(runs, "busiest_us cpu_us")
+            ratios = [a["busiest_us"] / b["busiest_us"] for a, b in zip(three, runs, strict=True)]
+            thread = mode(run["thread"] for run in runs)
+            figures = (number(busiest_us), number(round(1e6 / busiest_us, -2)))
+            gain = "" if runs is three else spread(ratios)
+            yield " | ".join([load, str(runs[0]["nodes"]), thread, *figures, gain, number(cpu_us)])
 
 
 def replicated(results: list[Figures]) -> Rows:

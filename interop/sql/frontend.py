@@ -67,8 +67,9 @@ def url_of(database: Postgres) -> str:
     return f"{database.url}?password={database.password}"
 
 
-def program(name: str, *arguments: Argument, stdin: str = "") -> str:
-    return run(find_programs() / name, *arguments, stdin=stdin, seconds=INSTALL_SECONDS)
+def program(name: str, *arguments: Argument, stdin: str = "", with_stderr: bool = False) -> str:
+    path = find_programs() / name
+    return run(path, *arguments, stdin=stdin, seconds=INSTALL_SECONDS, with_stderr=with_stderr)
 
 
 def outcome(connection: Connection, sql: str | bytes) -> Any:

@@ -30,8 +30,8 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
     for clients in &load.clients {
         let handles = load.open(&target.connect, *clients).await?;
         let mut writers = Vec::new();
-        for client in &handles {
-            writers.push(Writer::open(client, load.table_keys).await?);
+        for (index, client) in handles.iter().enumerate() {
+            writers.push(Writer::open(client, load.table_keys, index % load.tables).await?);
         }
         let (latencies, costs) =
             measure(&target, &writers, *clients, (records, size), load).await?;
@@ -99,12 +99,13 @@ async fn measure(
 }
 
 impl Writer {
-    async fn open(client: &Client, table_keys: Option<u64>) -> Result<Self> {
+    async fn open(client: &Client, table_keys: Option<u64>, table: usize) -> Result<Self> {
         let Some(key_count) = table_keys else {
             return Ok(Self::Stream(client.clone(), ensure_stream(client, "bench/append").await?));
         };
         let db = Database::on_client(client.clone(), Limits::default()).await?;
-        Ok(Self::Table { table: db.table("bench/rows").await?, db, key_count })
+        let name = if table == 0 { "bench/rows".to_owned() } else { format!("bench/rows-{table}") };
+        Ok(Self::Table { table: db.table(&name).await?, db, key_count })
     }
 
     async fn commit(&self, records: u64, value: &Bytes, prng: &mut Prng) -> Result<()> {

@@ -31,6 +31,7 @@ use cli_support::connect::{ConnectArgs, block_on};
 use cli_support::exit::{Exit, Failure};
 use cli_support::output::Output;
 use client::async_client::Client;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -38,6 +39,9 @@ use tokio::task::JoinHandle;
 
 use accounts::{Costs, Observers};
 pub use failover::{ClusterSpec, CreateCluster};
+
+/// Idle connections take CPU too, so thousands must open soon.
+const CONCURRENT_OPENS: usize = 32;
 
 /// Latencies in microseconds.
 #[derive(Debug)]
@@ -214,6 +218,9 @@ pub struct LoadArgs {
     /// For append and batch: puts rows with so many random keys into a table, with an id for each commit.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     table_keys: Option<u64>,
+    /// With --table-keys: the connections take turns among so many tables.
+    #[arg(long, value_name = "COUNT", default_value = "1", requires = "table_keys")]
+    tables: core::num::NonZeroUsize,
 }
 
 impl LoadArgs {
@@ -298,11 +305,7 @@ async fn open_each<F>(count: usize, open: impl Fn() -> F) -> Result<Vec<Client>>
 where
     F: Future<Output = Result<Client>>,
 {
-    let mut clients = Vec::new();
-    for _ in 0..count {
-        clients.push(open().await?);
-    }
-    Ok(clients)
+    stream::iter(0..count).map(|_| open()).buffered(CONCURRENT_OPENS).try_collect().await
 }
 
 async fn close_clients(clients: Vec<Client>) {
