@@ -75,6 +75,22 @@ fn a_change_discards_no_log_and_waits_for_a_log_server_that_is_missing() {
     assert!(run.marks.contains_key(&Mark::HistoryAttached));
 }
 
+#[test]
+fn a_cluster_waits_for_a_lost_node_with_a_last_replica_and_then_loses_nothing() {
+    let mut run = warm_run_with(vec![1, 2, 3], 2);
+    run.advance(200).unwrap();
+    run.world.crash(NodeId(2), Crash::Kill);
+    run.until("the next epoch", LIVENESS_MS, |run| absent(run) == [NodeId(2)]).unwrap();
+    run.advance(200).unwrap();
+    run.world.lose(NodeId(3));
+    run.world.start(NodeId(2));
+    run.advance(3_000).unwrap();
+    assert_eq!((absent(&run), run.is_serving()), (vec![NodeId(2)], false));
+
+    run.through_chaos().and_then(|()| run.through_end()).unwrap();
+    assert_eq!(run.struck.get("last_replica_returned"), Some(&1));
+}
+
 /// A removal of n3 in which a leader of 0.2.0 has begun to rebuild the log of n1.
 fn old_rebuild_run() -> Run {
     let mut run = warm_run();
