@@ -145,9 +145,12 @@ impl Survey {
             format!("resolvers    {}", plan.resolvers.join(", ")),
             format!("log servers  {}; {replication} copies", plan.log_servers.join(", ")),
         ];
-        for (what, nodes) in
-            [("absent", plan.absent), ("drained", members.drained), ("removed", members.removed)]
-        {
+        for (what, nodes) in [
+            ("tables", plan.table_servers),
+            ("absent", plan.absent),
+            ("drained", members.drained),
+            ("removed", members.removed),
+        ] {
             if !nodes.is_empty() {
                 lines.push(format!("{what:<12} {}", nodes.join(", ")));
             }

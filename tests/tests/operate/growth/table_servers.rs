@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use client::snapshot::Snapshot;
+use common::message::FindCluster;
+use common::{Message, RequestId};
 use millrace_client::{Config, Database, Table};
 
 use super::*;
@@ -29,6 +31,17 @@ fn standby_nodes_serve_and_compact_tables_and_the_log_servers_stand_in() {
         fs::read_dir(cluster.node_directory(id).join("tables")).is_ok_and(|of| of.count() > 0)
     };
     run(async {
+        let mut old =
+            Peer::connect_to(&cluster.address(1), &directory.path().join("tls/ca.pem"), 1 << 40)
+                .await;
+        old.send(Lane::Control, Hello { protocol_max: 16, ..old.hello() }).await;
+        old.receive(Lane::Control).await;
+        old.send(Lane::Control, FindCluster { request: RequestId(1) }).await;
+        let Message::ClusterView(view) = old.receive(Lane::Control).await else {
+            panic!("a client of 0.4.0 gets no view")
+        };
+        assert_eq!((view.log_servers.len(), view.seats.protocol()), (3, 1), "{view:?}");
+
         let client = cluster.client(&[1]).await;
         // It can hold no table, so a read fails unless a node serves it.
         let mut limits = Config::local(directory.path()).limits;
