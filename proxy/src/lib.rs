@@ -297,7 +297,7 @@ impl Proxy {
         self.start_ready(cx);
     }
 
-    /// Releases delayed writers, closes batches, and sends the announcements and liveness checks that are due.
+    /// Releases delayed writers, closes batches, and sends due announcements and liveness checks.
     fn start_ready(&mut self, cx: &mut Cx<'_>) {
         self.review_delays(cx);
         self.answer_reservations(cx);

@@ -48,7 +48,9 @@ impl GarbageEstimate {
         bytes_max: u64,
     ) -> Result<Verdict, Error> {
         let end_bytes = self.bytes + bytes_max;
-        let mut scan = Scan::resume(handle, snapshot, self.position, table.last_version).await?;
+        let mut scan =
+            Scan::resume(handle, (table.stream, snapshot), self.position, table.last_version)
+                .await?;
         let mut verdict = Verdict::Unfinished;
         while self.bytes < end_bytes {
             let Some(runs) = scan.next().await? else {

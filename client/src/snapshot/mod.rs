@@ -227,19 +227,20 @@ impl<'a> Scan<'a> {
         snapshot: &'a Snapshot,
         through: Version,
     ) -> Result<Self, Error> {
-        Self::resume(handle, snapshot, ScanPosition::default(), through).await
+        Self::resume(handle, (snapshot.stream, snapshot), ScanPosition::default(), through).await
     }
 
+    /// The default snapshot names no stream.
     async fn resume(
         handle: &'a SessionHandle,
-        snapshot: &'a Snapshot,
+        (stream, snapshot): (StreamId, &'a Snapshot),
         mut position: ScanPosition,
         through: Version,
     ) -> Result<Self, Error> {
         position.version = position.version.max(snapshot.through);
         position.next_offset = position.next_offset.max(snapshot.end_offset);
-        let from = PullFrom::after(vec![snapshot.stream], position.version);
-        let reader = handle.reader(from.expect(snapshot.stream, position.next_offset)).await?;
+        let from = PullFrom::after(vec![stream], position.version);
+        let reader = handle.reader(from.expect(stream, position.next_offset)).await?;
         Ok(Self { handle, snapshot, reader, position, through })
     }
 

@@ -132,7 +132,7 @@ fn a_large_table_gets_a_snapshot_only_if_that_frees_space() {
         };
         let (mut compactor, ages) = (TableCompactor::default(), VersionAges::default());
         let mut snapshot_rows = async || {
-            // A survey takes two passes, and the node's own compaction may win.
+            // An estimate takes two passes, and the node's own compaction may win.
             for _ in 0..2 {
                 drop(compactor.pass(client.handle(), &ages).await.unwrap());
             }

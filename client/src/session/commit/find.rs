@@ -273,7 +273,7 @@ impl Session {
     }
 }
 
-/// Takes the offsets of a commit's sections from the block of one stream. Only a batch or group has `indexes`.
+/// Takes the offsets of a commit's sections from the block of one stream. A lone one has no `indexes`.
 fn fill_offsets(
     found: &mut FoundId,
     indexes: &[u16],

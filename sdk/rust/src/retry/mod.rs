@@ -246,8 +246,8 @@ impl Attempts {
         self
     }
 
-    /// Lets it commit in a group with the other waiters of a hot key. An attempt may then read rows that never
-    /// commit, so the caller must show nothing of it before [`Attempts::finish`] returns a commit or
+    /// Lets it commit in a group with the other waiters of a hot key. An attempt may then read rows that
+    /// never commit, so the caller must show nothing of it before [`Attempts::finish`] returns a commit or
     /// [`Attempts::leave_group`] false.
     #[doc(hidden)]
     #[must_use]

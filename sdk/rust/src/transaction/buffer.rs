@@ -284,7 +284,7 @@ impl Buffer {
         ranked.min().map(|(_, index)| index)
     }
 
-    /// Whether it is small, reads only tables, and changes only what [`Self::writes`] shows to a later attempt.
+    /// Whether it is small, reads only tables, and changes only what [`Self::writes`] shows to others.
     pub(crate) fn fits_group(&self) -> bool {
         (1..=BATCHED_BYTES_MAX).contains(&self.bytes)
             && self.reads.len() <= GROUPED_READS_MAX

@@ -1,4 +1,4 @@
-//! `millrace cluster configure`: changes log servers, replication, table servers and the number of roles while serving.
+//! `millrace cluster configure`: changes log servers, replication and the other roles while serving.
 
 use std::time::{Duration, Instant};
 
