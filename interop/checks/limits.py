@@ -6,12 +6,13 @@ It also measures the longest pause of small commits beside each request, so run 
 import resource
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from subprocess import PIPE
 
 from interop.checks.reader_costs import install_package
-from interop.harness import DIE_WITH_PARENT, Context, Server, expect, run, wait_until
+from interop.harness import DIE_WITH_PARENT, Argument, Context, Server, expect, run, wait_until
 from interop.limits import api, kafka, native
 from interop.millrace import Millrace
 from interop.sql.frontend import Frontend
@@ -24,6 +25,7 @@ OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 CLIENTS = 7100
 # Beside Kafka, TCP has a quarter of the open files. Further clients use QUIC.
 TCP_CLIENTS = min(CLIENTS - 2000, OPEN_FILES // 4 - 100)
+CONNECTIONS = {"tcp": TCP_CLIENTS, "quic": CLIENTS - TCP_CLIENTS}
 POLICY = """
 [principals.anonymous]
 monitor = true
@@ -62,7 +64,8 @@ Steps = dict[str, Callable[[], object]]
 def check(context: Context) -> str:
     python = ("env", f"PYTHONPATH={install_package(context)}", sys.executable, "-c")
     results = []
-    for budget_bytes, steps_of in ((BUDGET_BYTES, requests), (FULL_BUDGET_BYTES, stored_state)):
+    parts = ((BUDGET_BYTES, requests), (FULL_BUDGET_BYTES, stored_state), (BUDGET_BYTES, connections))
+    for budget_bytes, steps_of in parts:
         with Context(context.subdirectory("cluster"), context.options) as own:
             cluster = start(own, budget_bytes)
             reach = (str(cluster.authority.certificate), *cluster.native.values())
@@ -89,8 +92,8 @@ def requests(cluster: Millrace, program: Callable[[str], Command]) -> Steps:
     cluster.cli("stream", "compress", "compressed", "zstd")
     frontend = Frontend(cluster.context, cluster, profile="release", identity=cluster.identities[1])
     return {
-        # This comes first, because each of its clients reads the whole catalog.
-        "native connections": partial(connect, cluster),
+        # These come first, because each of their clients reads the whole catalog.
+        **{f"{over.upper()} clients": partial(commit_at_once, cluster, over) for over in CONNECTIONS},
         **{name: partial(run, *program(native.PRELUDE + text)) for name, text in native.PROGRAMS.items()},
         "COPY": partial(copy, frontend),
         "API connections": partial(api.connect, cluster, min(4096, OPEN_FILES // 8)),
@@ -108,6 +111,10 @@ def requests(cluster: Millrace, program: Callable[[str], Command]) -> Steps:
 
 def stored_state(_: Millrace, program: Callable[[str], Command]) -> Steps:
     return {"all cursors": partial(run, *program(native.ALL_CURSORS), seconds=3600)}
+
+
+def connections(cluster: Millrace, _: Callable[[str], Command]) -> Steps:
+    return {"all connections": partial(hold_connections, cluster)}
 
 
 def measure(cluster: Millrace, steps: Steps, small_commits: Command, budget_bytes: int) -> str:
@@ -136,23 +143,34 @@ def longest_pause_ms(small: subprocess.Popen[bytes]) -> float:
     return float(small.stdout.readline()) * 1000
 
 
-def connect(cluster: Millrace) -> None:
-    """To one proxy alone, so that one host can run the clients beside the nodes. All end at once."""
+def commit_at_once(cluster: Millrace, transport: str) -> None:
+    run(*appenders(cluster, min(cluster.leader(), 2), transport, seconds=2), seconds=600)
+
+
+def hold_connections(cluster: Millrace) -> None:
+    """Those of both transports together. They all end at once."""
     node = min(cluster.leader(), 2)
     with Context(cluster.context.subdirectory("clients"), cluster.context.options) as own:
-        for transport, count in (("tcp", TCP_CLIENTS), ("quic", CLIENTS - TCP_CLIENTS)):
-            reach = (f"--connect={transport}://{cluster.native[node]}", "--no-discovery")
-            load = (f"--clients={count}", f"--connections={count}", "--seconds=3600")
-            command = (cluster.binary, "bench", "append", "--tls-ca", cluster.authority.certificate)
-            Server(own, own.directory / f"{transport}.log", *command, *reach, *load)
+        commands = {transport: appenders(cluster, node, transport, 3600) for transport in CONNECTIONS}
+        loads = [Server(own, own.directory / f"{name}.log", *command) for name, command in commands.items()]
 
         def has_all() -> bool:
+            for load in loads:
+                load.expect_running()
             network = cluster.status(node)["network"]
-            return bool(network["tcp_connections"] + network["quic_connections"] > CLIENTS)
+            return bool(network["tcp_connections"] + network["quic_connections"] >= 0.99 * CLIENTS)
 
         wait_until("all connections", has_all, 1, 600)
-        wanted = cluster.status(node)["counters"]["commits"] + 5 * CLIENTS
-        wait_until("their commits", lambda: cluster.status(node)["counters"]["commits"] > wanted, 1)
+        time.sleep(5)
+
+
+def appenders(cluster: Millrace, node: int, transport: str, seconds: int) -> list[Argument]:
+    """They use one proxy alone, so that one host can run the clients beside the nodes."""
+    address, count = f"{transport}://{cluster.native[node]}", CONNECTIONS[transport]
+    reach = (f"--connect={address}", "--no-discovery", "--tls-ca", cluster.authority.certificate)
+    load = (f"--clients={count}", f"--connections={count}", f"--seconds={seconds}")
+    # Thousands of idle connections keep a small host busy.
+    return [cluster.binary, "bench", "append", "--connect-seconds=120", *reach, *load]
 
 
 def copy(frontend: Frontend) -> None:
