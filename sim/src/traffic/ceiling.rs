@@ -1,6 +1,6 @@
 //! Measures the commits a second of a saturated cluster, in virtual time.
 //!
-//! Each node has one main thread, whose work takes the time that it took on a real node. Connections, disks
+//! Each node has one main thread, whose work takes about as long as on a real node. Connections, disks
 //! and tables have threads of their own, which never limit the rate here.
 
 use common::{Message, NodeId, Role};
