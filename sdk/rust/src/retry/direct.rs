@@ -9,7 +9,8 @@ use core::time::Duration;
 use common::internal::StoredKey;
 use common::message::{Row, RowQuery};
 
-use super::{Committed, send};
+use super::Committed;
+use super::commit::send;
 use crate::range::ConflictRange;
 use crate::table::{IfTooOld, ReadVersionGuard};
 use crate::transaction::check_append;

@@ -15,7 +15,7 @@ use core::time::Duration;
 use client::internal::MemberCommit;
 use futures_channel::oneshot;
 
-use super::await_commit;
+use super::commit::await_commit;
 use super::queue::Turn;
 use crate::transaction::{Buffer, Writes};
 use crate::{Code, Database, Version};
