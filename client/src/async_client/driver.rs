@@ -104,6 +104,9 @@ async fn run(
         refusals: None,
         discovers: options.discover,
     };
+    if !options.discover {
+        driver.session.use_fixed_addresses();
+    }
     driver.serve(&endpoint, &mut inputs, options.connect_timeout).await;
     // Later calls fail at once, while the connections drain.
     drop((inputs.jobs, inputs.close_request));

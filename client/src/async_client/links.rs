@@ -49,14 +49,13 @@ struct Slot {
     /// The cluster has forgotten that node, so the slot is not dialed, and can be reused.
     is_forgotten: bool,
     /// Why the last attempt failed.
-    failure: String,
+    failure: Option<String>,
     /// The highest protocol version of the node that was linked last.
     protocol: u16,
 }
 
 impl Slot {
     fn new(transport: Transport, address: &str, now: Instant) -> Self {
-        let failure = "not tried yet".to_owned();
         let (state, backoff) = (State::Idle(now), Backoff::default());
         let (address, protocol) = (address.to_owned(), PROTOCOL_MIN);
         Self {
@@ -67,7 +66,7 @@ impl Slot {
             server_name: None,
             state,
             backoff,
-            failure,
+            failure: None,
             protocol,
         }
     }
@@ -175,8 +174,14 @@ impl Links {
 
     /// Each address with its last failure, for an error message.
     pub(super) fn failures(&self) -> String {
-        let list = self.slots.iter().map(|slot| format!("{}: {}", slot.address, slot.failure));
-        list.collect::<Vec<_>>().join("; ")
+        let describe = |slot: &Slot| {
+            let failure = match slot.state {
+                State::Linked(..) => "connected, but it has not described its cluster in time",
+                _ => slot.failure.as_deref().unwrap_or("no response in time"),
+            };
+            format!("{}: {failure}", slot.address)
+        };
+        self.slots.iter().map(describe).collect::<Vec<_>>().join("; ")
     }
 
     pub(super) fn connections(&self) -> impl Iterator<Item = &Connection> {
@@ -218,7 +223,7 @@ impl Links {
 
     fn rest(&mut self, place: usize, failure: String, now: Instant, rng: &mut Prng) {
         let slot = &mut self.slots[place];
-        slot.failure = failure;
+        slot.failure = Some(failure);
         slot.state = State::Idle(now + slot.backoff.next(DIAL_BACKOFF_MS_MAX, rng));
     }
 
@@ -290,7 +295,7 @@ impl Links {
         }
         let slot = &mut self.slots[place];
         slot.backoff.reset();
-        slot.failure.clear();
+        slot.failure = None;
         slot.protocol = hello.protocol_max;
         slot.state = State::Linked(connection, me, hello.peer);
         if let Some(old) = self.by_node.insert(hello.peer.node, place)

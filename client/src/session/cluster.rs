@@ -92,6 +92,8 @@ pub(super) struct Cluster {
     /// A new connection clears it.
     pub(super) certificate_refusal: Option<Refusal>,
     pub(super) preferred_replica: Option<NodeId>,
+    /// The client dials only the addresses that it was given, so it may never reach some log servers.
+    pub(super) has_fixed_addresses: bool,
 }
 
 impl Cluster {
@@ -196,8 +198,12 @@ impl Cluster {
         };
         // An unreachable log server may have restarted and joined an epoch that this client has not heard of.
         // If it has a stream's only replica, no request to another node would reveal that, so keep polling.
+        let is_settled = |server: &Endpoint| {
+            self.reaches(*server)
+                || (self.has_fixed_addresses && !self.links.contains_key(&server.node))
+        };
         let is_in_order = view.proxies.iter().any(|proxy| self.reaches(*proxy))
-            && view.log_servers.iter().all(|server| self.reaches(*server));
+            && view.log_servers.iter().all(is_settled);
         if is_in_order && self.replica_shortage.is_none() {
             self.in_doubt = false;
             self.backoff.reset();
@@ -436,5 +442,13 @@ mod tests {
         assert!(cluster.in_doubt, "n2 lives anew: another epoch is about to serve, or does");
         assert_eq!(cluster.learn(view(2)), Learned::Change);
         assert!(!cluster.in_doubt, "all are reached");
+
+        assert_eq!(cluster.disconnect(peer(2, 2)), []);
+        for has_fixed_addresses in [false, true] {
+            cluster.has_fixed_addresses = has_fixed_addresses;
+            cluster.in_doubt = true;
+            assert_eq!(cluster.learn(view(2)), Learned::Nothing);
+            assert_eq!(cluster.in_doubt, !has_fixed_addresses, "only a dial could change it");
+        }
     }
 }

@@ -316,6 +316,12 @@ impl Session {
         self.cluster.table_servers(table).iter().any(|server| server.node == node)
     }
 
+    /// Tells the session that the nodes of a view are not dialed, so that it does not poll for them.
+    #[cfg(feature = "face")]
+    pub(crate) const fn use_fixed_addresses(&mut self) {
+        self.cluster.has_fixed_addresses = true;
+    }
+
     /// The node that should compact a table.
     pub(crate) fn first_table_server(&self, table: StreamId) -> Option<NodeId> {
         let is_shared = self.cluster.feature_level().has(Feature::TableServers);
