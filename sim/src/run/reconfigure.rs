@@ -190,6 +190,11 @@ impl Run {
         // After the loss of a node, a minimum that needs it would stop the cluster, as it should.
         let most = if self.config.rates.lose_ms > 0 { (least - 1).max(1) } else { 3 };
         wanted.min_replicas = prng.chance(1, 5).then_some(prng.between(1, most) as u8);
+        // They decide which process compacts a table.
+        if self.shared.borrow().tables.is_some() && prng.chance(1, 2) {
+            let nodes = self.nodes.iter().copied();
+            wanted.table_servers = Some(nodes.filter(|_| prng.chance(1, 2)).collect());
+        }
         wanted
     }
 }
