@@ -30,6 +30,13 @@ impl Message {
             _ => None,
         }
     }
+
+    /// Whether a client whose release lacks this message can do without it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_optional(&self) -> bool {
+        matches!(self, Self::UseProxy(_))
+    }
 }
 
 impl Pulled {

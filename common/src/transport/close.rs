@@ -96,7 +96,9 @@ pub enum CloseReason {
     #[error("the connection timed out")]
     IdleTimeout,
     /// The peer takes no more connections.
-    #[error("the peer accepts no connections: it is stopping, or has reached --connections-max")]
+    #[error(
+        "the peer accepts no connections: it is stopping or overloaded, or has reached --connections-max"
+    )]
     Refused,
     /// The peer broke the framing, or QUIC itself.
     #[error("protocol violation by the peer: {0}")]

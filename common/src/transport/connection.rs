@@ -15,7 +15,7 @@ use super::frame::claimed_bytes;
 use super::quic::link::Shared;
 use super::stats::{Drained, SendError, Stats};
 use super::tcp::link::Link as TcpLink;
-use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport};
+use super::{ConnectionId, FRAME_BYTES_MIN, InboundBudget, Lane, Transport};
 use crate::message::MessageLane;
 use crate::wire::{self, Envelope, Frame};
 
@@ -129,6 +129,12 @@ impl Connection {
         let frame_bytes_max = either!(self, link => link.frame_bytes_max);
         assert!(bytes_max >= frame_bytes_max, "{bytes_max} is no room for {frame_bytes_max}");
         either!(self, link => link.queue_bytes_max.store(bytes_max, Ordering::Relaxed));
+    }
+
+    /// Counts its further frames against this budget, and not against the endpoint's. The first call holds.
+    #[doc(hidden)]
+    pub fn use_budget(&self, budget: &InboundBudget) {
+        either!(self, link => link.budget.get_or_init(|| budget.clone()));
     }
 
     /// Bytes that wait in a lane's queue, with the write that is under way.

@@ -8,22 +8,30 @@ use bytes::Bytes;
 use tokio::runtime::{self, Handle};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::budget::InboundBudget;
 use super::close::CloseReason;
 use super::event::{Event, Inbound, Inspected};
 use super::frame::{self, Buffers};
+use super::handshakes::Handshakes;
 use super::tcp::registry::Connections;
 use super::threads::{NetworkThreads, Placement};
 use super::{ConnectionId, Lane, Options};
+
+/// Two for each node of the largest cluster, so that a link can be replaced.
+const NODE_SLOTS: usize = 256;
 
 /// What all connections of an endpoint share.
 pub(super) struct Context {
     pub(super) options: Options,
     pub(super) events: mpsc::Sender<Event>,
-    /// Bytes that received frames may take until their owner has them.
-    inbound_budget: Arc<Semaphore>,
+    /// For the connections that the owner has given no other.
+    inbound_budget: InboundBudget,
     pub(super) buffers: Buffers,
     pub(super) slots: Arc<Semaphore>,
+    /// For nodes, when all other slots are taken.
+    pub(super) node_slots: Arc<Semaphore>,
     pub(super) dials: Arc<Semaphore>,
+    pub(super) handshakes: Handshakes,
     pub(super) tcp: Connections,
     /// With the endpoint's own runtime, which does not call it.
     pub(super) inspect: OnceCell<(Inspect, runtime::Id)>,
@@ -38,10 +46,12 @@ impl Context {
     pub(super) fn new(options: Options, events: mpsc::Sender<Event>) -> Self {
         Self {
             events,
-            inbound_budget: Arc::new(Semaphore::new(options.inbound_bytes_max)),
+            inbound_budget: InboundBudget::new(options.inbound_bytes_max, 0),
             buffers: frame::buffers(2 * options.inbound_bytes_max.max(options.frame_bytes_max)),
             slots: Arc::new(Semaphore::new(options.connections_max)),
+            node_slots: Arc::new(Semaphore::new(NODE_SLOTS)),
             dials: Arc::new(Semaphore::new(options.connections_max)),
+            handshakes: Handshakes::new(options.attempt_deadline / 2),
             tcp: Connections::new(),
             inspect: OnceCell::new(),
             placement: Mutex::new(Arc::new(Placement::new(&NetworkThreads::default()))),
@@ -75,9 +85,9 @@ impl Context {
         connection: ConnectionId,
         lane: Lane,
         frames: Vec<Bytes>,
+        budget: Option<&InboundBudget>,
     ) -> bool {
-        let budget = Arc::clone(&self.inbound_budget).acquire_many_owned(self.budget_for(&frames));
-        let Ok(budget) = budget.await else { return false };
+        let budget = budget.unwrap_or(&self.inbound_budget).acquire(&frames).await;
         self.events.send(self.event(connection, lane, frames, budget)).await.is_ok()
     }
 
@@ -87,10 +97,10 @@ impl Context {
         connection: ConnectionId,
         lane: Lane,
         frames: Vec<Bytes>,
+        budget: Option<&InboundBudget>,
     ) -> Result<(), Vec<Bytes>> {
-        let budget =
-            Arc::clone(&self.inbound_budget).try_acquire_many_owned(self.budget_for(&frames));
-        let (Ok(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
+        let budget = budget.unwrap_or(&self.inbound_budget).try_acquire(&frames);
+        let (Some(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
             return Err(frames);
         };
         room.send(self.event(connection, lane, frames, budget));
@@ -107,12 +117,5 @@ impl Context {
         let inspect = self.inspect.get().filter(|(_, own)| *own != Handle::current().id());
         let inspected = AssertUnwindSafe(inspect.map(|(inspect, _)| inspect(connection, &frames)));
         Event::Frames(Inbound { connection, lane, frames, budget: Some(budget), inspected })
-    }
-
-    /// A batch above the whole budget takes all of it.
-    fn budget_for(&self, frames: &[Bytes]) -> u32 {
-        let bytes =
-            frames.iter().map(Bytes::len).sum::<usize>().min(self.options.inbound_bytes_max);
-        u32::try_from(bytes).expect("Options::check keeps the budget within 32 bits")
     }
 }

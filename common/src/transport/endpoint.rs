@@ -26,7 +26,8 @@ use super::close::{CloseCode, CloseReason};
 use super::context::Context;
 use super::error::{BindError, ConnectFailure};
 use super::event::Event;
-use super::quic::{Streams, Unstarted, socket, tuning};
+use super::quic::socket::Socket;
+use super::quic::{Streams, Unstarted, tuning};
 use super::settings::{Accepting, Dialing};
 use super::tcp;
 use super::threads::NetworkThreads;
@@ -38,6 +39,7 @@ use super::{LANES, Lane, Options, PROTOCOL_PROBE};
 #[derive(Clone)]
 pub struct QuicEndpoint {
     quinn: Endpoint,
+    socket: Arc<Socket>,
     accepting: Option<watch::Sender<Accepting>>,
     dialing: Option<Arc<Dialing>>,
     pub(super) context: Arc<Context>,
@@ -96,10 +98,11 @@ impl QuicEndpoint {
     ) -> Result<(Self, mpsc::Receiver<Event>), BindError> {
         let at_address = |source| BindError::Socket { address, source };
         let (accepting, secret) = accepting.unzip();
+        let socket = Arc::new(tuning::socket(address).and_then(Socket::new).map_err(at_address)?);
         let quinn = Endpoint::new_with_abstract_socket(
             tuning::endpoint_config(secret),
             accepting.as_ref().map(|accepting| ServerConfig::clone(&accepting.borrow().routed)),
-            tuning::socket(address).and_then(socket::wrap).map_err(at_address)?,
+            Arc::clone(&socket) as _,
             Arc::new(TokioRuntime),
         )
         .map_err(at_address)?;
@@ -112,7 +115,7 @@ impl QuicEndpoint {
             owner.tcp.close(CloseCode::SHUTDOWN, "the endpoint is closed");
             endpoint.close(VarInt::from(CloseCode::SHUTDOWN), b"the endpoint is closed");
         });
-        Ok((Self { quinn, accepting, dialing: dialing.map(Arc::new), context }, events))
+        Ok((Self { quinn, socket, accepting, dialing: dialing.map(Arc::new), context }, events))
     }
 
     /// Also accepts TCP connections, on the UDP socket's address and port: at most `sockets_max` of
@@ -148,6 +151,13 @@ impl QuicEndpoint {
     /// While the endpoint's thread is busy, its active TCP connections move to the network threads for good.
     pub fn set_busy(&self, is_busy: bool) {
         self.context.tcp.is_busy.store(is_busy, core::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Whether QUIC packets were left in the kernel. Each run of the endpoint's task takes a few dozen.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unread_packets(&self) -> bool {
+        self.socket.has_unread_packets()
     }
 
     /// Accepts further connections with these certificates; open ones stay. A client's endpoint ignores it.
@@ -222,17 +232,28 @@ impl QuicEndpoint {
 /// Takes connections until the endpoint is closed.
 async fn accept(quinn: Endpoint, accepting: watch::Receiver<Accepting>, context: Arc<Context>) {
     while let Some(incoming) = quinn.accept().await {
-        let Ok(slot) = Arc::clone(&context.slots).try_acquire_owned() else {
+        let placement = context.placement();
+        let is_node = placement.was_dialed(incoming.remote_address());
+        let slot = match Arc::clone(&context.slots).try_acquire_owned() {
+            Err(_) if is_node => Arc::clone(&context.node_slots).try_acquire_owned(),
+            slot => slot,
+        };
+        let Ok(slot) = slot else {
             incoming.refuse();
             continue;
         };
         let loopback = tuning::is_loopback(incoming.remote_address());
         let accepting = accepting.borrow();
-        let config = if loopback { &accepting.loopback } else { &accepting.routed };
-        let placement = context.placement();
-        let (thread, local_slot) = placement.of_quic(incoming.remote_address());
+        let config = Arc::clone(if loopback { &accepting.loopback } else { &accepting.routed });
+        // A node's handshake waits for no client's, and its connection stays on this thread.
+        if is_node {
+            tokio::spawn(welcome(incoming, config, Arc::clone(&context), vec![slot]));
+            continue;
+        }
+        let (thread, local_slot) = placement.of_quic();
         let slots = Vec::from_iter([slot].into_iter().chain(local_slot));
-        thread.runtime.spawn(welcome(incoming, Arc::clone(config), Arc::clone(&context), slots));
+        let handshake = welcome(incoming, config, Arc::clone(&context), slots);
+        context.handshakes.start(&thread.runtime, handshake);
     }
 }
 

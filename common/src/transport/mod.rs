@@ -42,6 +42,7 @@
 //! for long should copy it.
 
 mod address;
+mod budget;
 mod close;
 mod connection;
 mod context;
@@ -51,6 +52,7 @@ mod endpoint;
 mod error;
 mod event;
 mod frame;
+mod handshakes;
 mod quic;
 mod relay;
 #[cfg(test)]
@@ -71,6 +73,8 @@ pub use self::event::{Event, Inbound};
 use crate::wire::FRAME_BYTES_MAX;
 
 pub use address::{Transport, host};
+#[doc(hidden)]
+pub use budget::InboundBudget;
 pub use close::{CloseCode, CloseReason};
 pub use connection::Connection;
 pub use endpoint::QuicEndpoint;
@@ -164,13 +168,13 @@ pub struct Options {
     /// Events that the owner has not taken yet.
     pub events_max: usize,
     /// Connections that an endpoint has taken, with those that are still opening; and as many that it has
-    /// dialed: who fills the ones can't keep it from the others.
+    /// dialed. Beyond the limit, it still takes a few QUIC connections from addresses that it has dialed.
     pub connections_max: usize,
     /// From the first packet to open lanes, at each address.
     pub attempt_deadline: Duration,
-    /// A QUIC packet goes out after this much silence. TCP waits for a quarter of `idle`.
+    /// A QUIC packet goes out after this much silence, or half of `idle`. TCP waits for a quarter of `idle`.
     pub keep_alive: Duration,
-    /// A connection is over after this much silence of the peer; above `keep_alive`.
+    /// A connection is over after this much silence of the peer.
     pub idle: Duration,
     /// What this side speaks, the best first.
     pub protocols: Vec<String>,
@@ -186,7 +190,7 @@ impl Default for Options {
             events_max: 1024,
             connections_max: CONNECTIONS_MAX,
             attempt_deadline: Duration::from_secs(2),
-            keep_alive: Duration::from_millis(250),
+            keep_alive: Duration::from_millis(500),
             idle: Duration::from_secs(2),
             protocols: PROTOCOLS.iter().map(|&name| name.to_owned()).collect(),
         }
@@ -213,7 +217,7 @@ impl Options {
             ),
             (self.events_max > 0, "events_max is 0"),
             (self.connections_max > 0, "connections_max is 0"),
-            (self.keep_alive < self.idle, "keep_alive is not below idle"),
+            (!self.idle.is_zero(), "idle is 0"),
             (!self.protocols.is_empty(), "protocols is empty"),
             (
                 self.protocols.iter().all(|name| (1..=255).contains(&name.len())),

@@ -617,8 +617,9 @@ async fn connections_over_the_limit_are_refused_and_a_slot_comes_back() {
 fn options_that_do_not_fit_together_are_named() {
     let broken = Options { queue_bytes_max: 1 << 20, ..Options::default() };
     assert!(broken.check().unwrap_err().contains("queue_bytes_max"));
-    let broken = Options { keep_alive: Duration::from_secs(3), ..Options::default() };
-    assert!(broken.check().unwrap_err().contains("keep_alive"));
+    let broken = Options { idle: Duration::ZERO, ..Options::default() };
+    assert!(broken.check().unwrap_err().contains("idle"));
+    assert_eq!(Options { idle: Duration::from_millis(300), ..Options::default() }.check(), Ok(()));
     let broken = Options { protocols: vec![PROTOCOL_PROBE.to_owned()], ..Options::default() };
     assert!(broken.check().unwrap_err().contains("probe"));
     assert_eq!(Options::default().check(), Ok(()));

@@ -137,12 +137,14 @@ impl Placement {
         (thread, permit.map(slot))
     }
 
-    /// Where an accepted QUIC connection runs. Another node's stays, however many clients there are.
-    pub(super) fn of_quic(&self, remote: SocketAddr) -> (&Thread, Option<OwnedSemaphorePermit>) {
-        if self.dialed().contains(&canonical(remote)) {
-            return (&self.own, None);
-        }
+    /// Where a client's QUIC connection runs.
+    pub(super) fn of_quic(&self) -> (&Thread, Option<OwnedSemaphorePermit>) {
         self.within(&self.fixed_slots)
+    }
+
+    /// Whether a QUIC connection from this address is another node's.
+    pub(super) fn was_dialed(&self, remote: SocketAddr) -> bool {
+        self.dialed().contains(&canonical(remote))
     }
 
     pub(super) fn note_dialed(&self, remote: SocketAddr) {

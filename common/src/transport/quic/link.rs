@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use quinn::VarInt;
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::transport::close::{CloseCode, CloseReason};
 use crate::transport::stats::{Counters, Drained, SendError};
-use crate::transport::{ConnectionId, LANES, Lane};
+use crate::transport::{ConnectionId, InboundBudget, LANES, Lane};
 use crate::wire::Frame;
 
 /// What the handles and the tasks of a QUIC connection share.
@@ -24,6 +24,7 @@ pub(in crate::transport) struct Shared {
     pub(super) queues: [Queue; LANES],
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) frame_bytes_max: usize,
+    pub(in crate::transport) budget: OnceLock<InboundBudget>,
     /// True once `drain` was called.
     pub(super) draining: watch::Sender<bool>,
     /// Writers that have not ended.

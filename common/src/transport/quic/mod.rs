@@ -21,7 +21,7 @@ pub(super) mod tuning;
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
@@ -97,6 +97,7 @@ impl Unstarted {
             }),
             queue_bytes_max: AtomicUsize::new(context.options.queue_bytes_max),
             frame_bytes_max: context.options.frame_bytes_max,
+            budget: OnceLock::new(),
             draining: watch::Sender::new(false),
             writers: watch::Sender::new(LANES),
             local_reason: Mutex::new(None),
@@ -230,7 +231,7 @@ async fn read_lane(lane: Lane, mut stream: RecvStream, shared: Arc<Shared>, cont
         // What came before a bad length is good.
         if !frames.is_empty() {
             shared.counters.count_received(&frames);
-            if !context.deliver(shared.id, lane, frames).await {
+            if !context.deliver(shared.id, lane, frames, shared.budget.get()).await {
                 return shared.close(CloseReason::Local, CloseCode::SHUTDOWN, "nobody receives");
             }
         }

@@ -39,27 +39,29 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 const TAKES_ALL: bool = cfg!(any(target_os = "linux", target_os = "android"));
 
 #[derive(Debug)]
-struct Socket {
+pub(in crate::transport) struct Socket {
     /// Registered for reading alone.
     inner: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// A send has found no room, and none was reported since.
     is_full: AtomicBool,
+    /// The last call has filled every buffer.
+    has_unread: AtomicBool,
     /// A second descriptor, which one waiting connection at a time registers for writing.
     writer: Mutex<UdpSocket>,
 }
 
-/// The socket as quinn takes it. It must not block. To be called within a tokio runtime.
-pub(in crate::transport) fn wrap(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    Ok(Arc::new(Socket::new(socket)?))
-}
-
 impl Socket {
-    fn new(socket: UdpSocket) -> io::Result<Self> {
+    /// The socket must not block. To be called within a tokio runtime.
+    pub(in crate::transport) fn new(socket: UdpSocket) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
         let writer = Mutex::new(socket.try_clone()?);
         let inner = register(socket, Interest::READABLE)?;
-        Ok(Self { inner, state, is_full: false.into(), writer })
+        Ok(Self { inner, state, is_full: false.into(), has_unread: false.into(), writer })
+    }
+
+    pub(in crate::transport) fn has_unread_packets(&self) -> bool {
+        self.has_unread.load(Ordering::Relaxed)
     }
 
     /// Receives what there is, up to the number of buffers.
@@ -78,6 +80,7 @@ impl Socket {
             last_packets = Some(count);
             Err(ErrorKind::WouldBlock.into())
         });
+        self.has_unread.store(received.is_ok(), Ordering::Relaxed);
         last_packets.map_or(received, Ok)
     }
 
@@ -183,14 +186,14 @@ mod tests {
     const BUFFERS: usize = 32;
 
     /// A plain socket that sends, and an endpoint's that receives.
-    fn pair() -> (UdpSocket, Arc<dyn AsyncUdpSocket>) {
+    fn pair() -> (UdpSocket, Arc<Socket>) {
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-        let receiver = tuning::socket(loopback).and_then(wrap);
-        (UdpSocket::bind(loopback).unwrap(), receiver.unwrap())
+        let receiver = tuning::socket(loopback).and_then(Socket::new);
+        (UdpSocket::bind(loopback).unwrap(), Arc::new(receiver.unwrap()))
     }
 
     /// The first bytes of the packets that one call receives.
-    async fn receive(socket: &Arc<dyn AsyncUdpSocket>) -> Vec<u8> {
+    async fn receive(socket: &Socket) -> Vec<u8> {
         let mut space = vec![0; BUFFERS * 8];
         let mut buffers: Vec<_> = space.chunks_mut(8).map(IoSliceMut::new).collect();
         let mut meta = [RecvMeta::default(); BUFFERS];
@@ -213,6 +216,8 @@ mod tests {
             let mut received = Vec::new();
             while received.len() < packets.len() {
                 received.extend(receive(&socket).await);
+                let is_drained = TAKES_ALL && received.len() % BUFFERS > 0;
+                assert_eq!(socket.has_unread_packets(), !is_drained, "{}", received.len());
             }
             assert_eq!(received, packets);
         }

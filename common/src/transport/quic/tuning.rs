@@ -137,7 +137,7 @@ pub(in crate::transport) fn transport(options: &Options, loopback: bool) -> Arc<
         .congestion_controller_factory(Arc::new(congestion))
         .ack_frequency_config(Some(acks))
         .initial_rtt(INITIAL_RTT)
-        .keep_alive_interval(Some(options.keep_alive))
+        .keep_alive_interval(Some(options.keep_alive.min(options.idle / 2)))
         .max_idle_timeout(Some(idle))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))

@@ -4,6 +4,7 @@ use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
@@ -14,7 +15,9 @@ use super::chunk::Control;
 use super::queue::{PushError, SendQueue, State};
 use crate::Payload;
 use crate::transport::stats::Counters;
-use crate::transport::{CloseCode, CloseReason, ConnectionId, Drained, LANES, Lane, SendError};
+use crate::transport::{
+    CloseCode, CloseReason, ConnectionId, Drained, InboundBudget, LANES, Lane, SendError,
+};
 use crate::wire::{self, Envelope, Frame};
 
 /// From this size on, a buffer of small frames takes no more.
@@ -30,6 +33,7 @@ pub(in crate::transport) struct Link {
     pub(in crate::transport) rtt: Duration,
     pub(in crate::transport) segment_bytes: u16,
     pub(in crate::transport) frame_bytes_max: usize,
+    pub(in crate::transport) budget: OnceLock<InboundBudget>,
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) counters: Counters,
     pub(super) queue: SendQueue<Queued, Ending, LANES>,

@@ -13,7 +13,7 @@ use core::net::SocketAddr;
 use core::sync::atomic::AtomicUsize;
 use core::time::Duration;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
@@ -101,6 +101,7 @@ impl Unstarted {
             segment_bytes: opened.segment_bytes,
             frame_bytes_max: options.frame_bytes_max,
             queue_bytes_max: AtomicUsize::new(options.queue_bytes_max),
+            budget: OnceLock::new(),
             counters: Counters::default(),
             queue: SendQueue::new(options.queue_frames_max),
             joined_bytes: Default::default(),
@@ -166,7 +167,7 @@ pub(in crate::transport) async fn accept(
         };
         let acceptor = TlsAcceptor::from(Arc::clone(&accepting.borrow().tcp));
         let admit = admit(stream, remote, acceptor, Arc::clone(&context), vec![socket_slot, slot]);
-        context.placement().handshake(number).spawn(admit);
+        context.handshakes.start(context.placement().handshake(number), admit);
     }
 }
 

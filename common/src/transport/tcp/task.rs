@@ -254,10 +254,11 @@ impl Task {
             let frames = core::mem::take(&mut self.decoder.frames[lane.index()]);
             let Registration { link, context, .. } = &self.registration;
             link.counters.count_received(&frames);
-            if let Err(frames) = context.try_deliver(link.id, lane, frames) {
-                let (id, context) = (link.id, Arc::clone(context));
-                self.delivery =
-                    Some(Box::pin(async move { context.deliver(id, lane, frames).await }));
+            if let Err(frames) = context.try_deliver(link.id, lane, frames, link.budget.get()) {
+                let (link, context) = (Arc::clone(link), Arc::clone(context));
+                self.delivery = Some(Box::pin(async move {
+                    context.deliver(link.id, lane, frames, link.budget.get()).await
+                }));
             }
         }
     }

@@ -511,3 +511,24 @@ async fn messages_in_one_buffer_meet_each_limit_and_a_refused_one_leaves_nothing
         assert_eq!(server.frames(Lane::Commit, 3).await, expected);
     }
 }
+
+#[tokio::test]
+async fn a_full_budget_stops_its_own_connections_alone() {
+    let (_certificates, mut server, mut client) = pair(&patient(), patient());
+    for over in [Transport::Tcp, Transport::Quic] {
+        let limited = dial(&mut client, over, server.address()).await.unwrap();
+        server.opened().await.use_budget(&InboundBudget::new(1000, 1000));
+        let other = dial(&mut client, over, server.address()).await.unwrap();
+        server.opened().await;
+
+        limited.try_send(Lane::Commit, frame(64, 1)).unwrap();
+        let held = server.next().await;
+        limited.try_send(Lane::Commit, frame(64, 2)).unwrap();
+        for number in 3..100 {
+            other.try_send(Lane::Commit, frame(64, number)).unwrap();
+            assert_eq!(server.frames(Lane::Commit, 1).await, [frame(64, number)]);
+        }
+        drop(held);
+        assert_eq!(server.frames(Lane::Commit, 1).await, [frame(64, 2)]);
+    }
+}

@@ -7,6 +7,7 @@ mod api;
 mod archive;
 mod catalog_file;
 mod certificate;
+mod client_queue;
 mod config;
 mod credentials;
 mod damage_file;

@@ -5,7 +5,9 @@ use std::num::NonZero;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use common::transport::{self, BindError, Event, NetworkThreads, QuicEndpoint, Transport};
+use common::transport::{
+    self, BindError, Event, InboundBudget, NetworkThreads, QuicEndpoint, Transport,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use status::Status;
 use tokio::sync::mpsc;
@@ -26,6 +28,8 @@ const DEFAULT_THREADS_MAX: usize = 4;
 /// The others are left to the network threads.
 const CORES_PER_PROXY_THREAD: usize = 4;
 const PORT_ATTEMPTS_MAX: usize = 16;
+/// What a client's waiting frames count as at least, because they can keep a receive buffer alive.
+const CLIENT_BATCH_BYTES_MIN: usize = 16 << 10;
 
 /// A node's transports and threads.
 #[derive(Clone, Copy)]
@@ -102,6 +106,8 @@ impl NetworkOptions {
 pub(super) struct Network {
     endpoint: QuicEndpoint,
     pub(super) events: mpsc::Receiver<Event>,
+    /// For the received frames of clients. Nodes have the endpoint's own budget.
+    pub(super) client_budget: InboundBudget,
     threads: NetworkThreads,
     options: NetworkOptions,
     /// The node's address in its cluster's configuration.
@@ -115,6 +121,11 @@ impl Network {
         let mut limits =
             transport::Options { connections_max: options.connections_max, ..Default::default() };
         limits.inbound_bytes_max = config.knobs.memory.share(limits.inbound_bytes_max);
+        let client_bytes_max = limits.inbound_bytes_max / 2;
+        let client_budget = InboundBudget::new(client_bytes_max, CLIENT_BATCH_BYTES_MIN);
+        // Room for all that the clients can cause, so that a node's frames find room too.
+        limits.events_max +=
+            client_bytes_max / CLIENT_BATCH_BYTES_MIN + 2 * options.connections_max;
         if place.is_some() {
             limits.attempt_deadline = NODE_DIAL_DEADLINE;
         }
@@ -123,7 +134,7 @@ impl Network {
         let (endpoint, events) = options.bind(config.listen, bind)?;
         let threads = options.start_threads(&endpoint).context("network threads")?;
         let advertised = place.and_then(|place| Some(place.known(place.node)?.address.clone()));
-        Ok(Self { endpoint, events, threads, options, advertised })
+        Ok(Self { endpoint, events, client_budget, threads, options, advertised })
     }
 
     pub(super) const fn endpoint(&self) -> &QuicEndpoint {
@@ -132,6 +143,11 @@ impl Network {
 
     pub(super) const fn options(&self) -> &NetworkOptions {
         &self.options
+    }
+
+    /// Whether connections can move from the main thread.
+    pub(super) const fn has_threads(&self) -> bool {
+        self.threads.count() > 0
     }
 
     pub(super) fn address(&self) -> std::io::Result<String> {

@@ -87,6 +87,10 @@ impl Known {
         }
     }
 
+    const fn is_named_client(&self) -> bool {
+        self.peer.is_some() && self.is_client
+    }
+
     /// Whether this is pushed a second time while the first may still wait in the queue. Only for peers that
     /// answer no probes: the proxy resends to them blindly, which would make a slow link slower.
     fn is_pushed_in_vain(&mut self, envelope: &Envelope) -> bool {
@@ -119,8 +123,10 @@ pub(super) struct Peers {
     delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
     response_bytes_max: usize,
     answers_refused: u64,
+    client_count: usize,
     clients_max: usize,
     /// Accepted connections without a hello; the oldest makes room.
+    nameless: BTreeSet<ConnectionId>,
     nameless_max: usize,
     /// Client hellos wait here until a node has accepted this incarnation or the first dial is over, so that
     /// clients do not see one that is about to be refused. At most one for each open connection.
@@ -145,7 +151,9 @@ impl Peers {
             delayed: BTreeMap::new(),
             response_bytes_max: memory.share(ANSWERS_BYTES_MAX),
             answers_refused: 0,
+            client_count: 0,
             clients_max: connections_max - 2 * nameless_max,
+            nameless: BTreeSet::new(),
             nameless_max,
             waiting_hellos: has_other_nodes.then(BTreeMap::new),
         }
@@ -181,19 +189,21 @@ impl Peers {
     }
 
     pub(super) fn insert(&mut self, known: Known) {
-        let twin = self.connections.insert(known.connection.id(), known);
+        let id = known.connection.id();
+        if known.dialed.is_none() {
+            self.nameless.insert(id);
+        }
+        let twin = self.connections.insert(id, known);
         assert!(twin.is_none(), "connections have names of their own");
-        let is_nameless = |known: &&Known| known.peer.is_none() && known.dialed.is_none();
-        let mut nameless = self.connections.values().filter(is_nameless);
-        if let Some(oldest) = nameless.next()
-            && nameless.count() >= self.nameless_max
+        if self.nameless.len() > self.nameless_max
+            && let Some(oldest) = self.nameless.first().and_then(|oldest| self.get(*oldest))
         {
             oldest.connection.close(CloseCode::PROTOCOL, "timed out waiting for a hello");
         }
     }
 
-    /// Checks and answers a client's hello. Returns the negotiated protocol, unless it waits or is refused.
-    pub(super) fn admit_client(
+    /// Returns the protocol for a client's hello, unless it waits or is refused.
+    pub(super) fn check_hello(
         &mut self,
         id: ConnectionId,
         hello: Hello,
@@ -228,8 +238,18 @@ impl Peers {
             connection.close(CloseCode::IDENTITY, "a node must use the node hello");
             return None;
         }
-        let clients_max = self.clients_max;
-        if self.client_count() >= clients_max {
+        Some(protocol)
+    }
+
+    /// Answers a checked hello and names its connection, unless a limit is reached.
+    pub(super) fn admit_client(
+        &mut self,
+        id: ConnectionId,
+        hello: Hello,
+        protocol: u16,
+    ) -> Option<&Known> {
+        let (connection, clients_max) = (self.get(id)?.connection.clone(), self.clients_max);
+        if self.client_count >= clients_max {
             let why = format!(
                 "the limit of {clients_max} client connections is reached; see --connections-max"
             );
@@ -257,10 +277,11 @@ impl Peers {
         let from = self.me.endpoint(Role::Node);
         let to = hello.peer.endpoint(Role::Client);
         send_on(&connection, &Envelope { from, to, epoch: Epoch::ZERO, message: reply.into() });
+        self.name(id, hello.peer, true, protocol);
         let known = self.get_mut(id)?;
         known.caller = caller;
         known.throttle = throttle;
-        Some(protocol)
+        Some(known)
     }
 
     /// After this, no hello waits.
@@ -278,9 +299,9 @@ impl Peers {
         nodes.all(|node| node == self.me.node || self.last_protocols.contains_key(&node))
     }
 
-    fn client_count(&self) -> usize {
-        let is_client = |known: &&Known| known.peer.is_some() && known.is_client;
-        self.connections.values().filter(is_client).count()
+    /// Whether a client has sent its hello on this connection.
+    pub(super) fn is_client(&self, id: ConnectionId) -> bool {
+        self.get(id).is_some_and(Known::is_named_client)
     }
 
     pub(super) fn get(&self, id: ConnectionId) -> Option<&Known> {
@@ -316,7 +337,10 @@ impl Peers {
         let known = self.connections.get_mut(&id).expect("the caller found it");
         assert!(known.peer.is_none(), "{id} led to {:?}, now to {peer:?}", known.peer);
         (known.peer, known.is_client, known.protocol) = (Some(peer), is_client, protocol);
-        if !is_client {
+        self.nameless.remove(&id);
+        if is_client {
+            self.client_count += 1;
+        } else {
             self.last_protocols.insert(peer.node, protocol);
         }
         let twin = self.by_peer.insert(peer, id);
@@ -328,16 +352,15 @@ impl Peers {
     pub(super) fn take_lives_until(&mut self, peer: Peer) -> Vec<(Peer, Connection)> {
         let first = Peer { node: peer.node, incarnation: Incarnation::ZERO };
         let lives: Vec<_> = self.by_peer.range(first..=peer).map(|(of, id)| (*of, *id)).collect();
-        let taken = lives.into_iter().filter_map(|(of, id)| {
-            self.by_peer.remove(&of);
-            self.connections.remove(&id).map(|known| (of, known.connection))
-        });
-        taken.collect()
+        let take = |(of, id)| Some((of, self.remove(id)?.0.connection));
+        lives.into_iter().filter_map(take).collect()
     }
 
     /// Forgets a connection; says whether it was the one of its peer.
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<(Known, Option<Peer>)> {
         let known = self.connections.remove(&id)?;
+        self.nameless.remove(&id);
+        self.client_count -= usize::from(known.is_named_client());
         if let Some(waiting) = &mut self.waiting_hellos {
             waiting.remove(&id);
         }
@@ -388,7 +411,7 @@ impl Peers {
             }
             let (name, protocol) = (envelope.message.name(), known.protocol);
             tracing::debug!(to = ?envelope.to, protocol, "dropped {name}: too new for the link");
-            if known.is_client && !matches!(envelope.message, Message::UseProxy(_)) {
+            if known.is_client && !envelope.message.is_optional() {
                 let why = format!(
                     "the cluster's configuration needs protocol {}, and the peer supports {protocol}; \
                      upgrade it",

@@ -1,5 +1,7 @@
 //! Passes the network's events on: hellos to the peers, and other messages to a service or the node.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use common::internal::{Feature, FeatureLevel};
 use common::message::{CommitKind, CommitRequest, Hello, Refused};
@@ -8,8 +10,9 @@ use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
 use node::internal::{Input, request_to_prepare};
 
-use super::{Shell, released_readers};
+use super::{PHASE_MAX, Shell, released_readers};
 use crate::access::Principal;
+use crate::host::client_queue::{Batch, ClientEvent};
 use crate::host::decoder::{Checks, Decoded, Request};
 use crate::host::guard::{Judged, Lookup};
 use crate::host::mesh::is_shutdown;
@@ -18,28 +21,69 @@ use crate::host::peers::{Known, nobody, send_on};
 
 /// One log filter selects both directions of the traffic.
 const TARGET: &str = "millrace_host::host::peers";
+/// The events of clients that the loop takes before it lets their commits go on.
+const CLIENT_EVENTS_PER_TURN: usize = 64;
 /// From this protocol on, clients mark the idempotency ids that they generate.
 const GENERATED_IDS_PROTOCOL: u16 = 4;
 
 impl Shell {
+    /// Handles the events of nodes and of new connections, and then those of clients.
+    pub(super) fn take_events(&mut self) {
+        if !self.network.events.is_empty() {
+            let end = Instant::now() + PHASE_MAX;
+            while let Ok(event) = self.network.events.try_recv() {
+                self.handle_event(event);
+                if Instant::now() >= end {
+                    break;
+                }
+            }
+        }
+        if !self.client_queue.is_empty() {
+            self.take_client_events();
+        }
+    }
+
+    fn take_client_events(&mut self) {
+        let (end, mut event_count) = (Instant::now() + PHASE_MAX, CLIENT_EVENTS_PER_TURN);
+        self.machine.freeze_clocks();
+        while let Some(event) = self.client_queue.pop(&mut event_count) {
+            match event {
+                ClientEvent::Frames((id, frame, decoded)) => self.handle_frame(id, &frame, decoded),
+                ClientEvent::Closed(id, reason) => self.handle_closed(id, &reason),
+            }
+            if Instant::now() >= end {
+                break;
+            }
+        }
+        self.machine.resume_clocks();
+    }
+
+    /// A client's event is only queued.
     pub(super) fn handle_event(&mut self, event: Event) {
         match event {
             Event::Opened(connection) => {
                 self.peers.insert(Known::new(connection, self.credentials.revocation()));
             }
-            Event::Frames(mut inbound) => {
-                let id = inbound.connection;
-                let mut decoded = inbound.take_inspected::<Vec<Decoded>>().into_iter().flatten();
+            Event::Frames(inbound) if self.peers.is_client(inbound.connection) => {
+                self.client_queue.push(ClientEvent::Frames(Batch::new(inbound)));
+            }
+            Event::Closed { connection, reason } if self.peers.is_client(connection) => {
+                self.client_queue.push(ClientEvent::Closed(connection, reason));
+            }
+            Event::Frames(inbound) => {
+                let mut batch = Batch::new(inbound);
                 self.machine.freeze_clocks();
-                for frame in inbound.into_frames() {
-                    self.handle_frame(id, &frame, decoded.next());
+                for (id, frame, decoded) in batch.by_ref() {
+                    self.handle_frame(id, &frame, decoded);
+                    if self.peers.is_client(id) {
+                        break;
+                    }
                 }
                 self.machine.resume_clocks();
+                // What has followed a client's hello.
+                self.client_queue.push(ClientEvent::Frames(batch));
             }
-            Event::Closed { connection, reason } => {
-                tracing::debug!(target: TARGET, %connection, %reason, "closed");
-                self.handle_closed(connection, &reason);
-            }
+            Event::Closed { connection, reason } => self.handle_closed(connection, &reason),
             Event::Refused { remote, reason } => {
                 tracing::info!(target: TARGET, %remote, %reason, "refused");
                 if let (Some(mesh), CloseReason::Tls(_)) = (&mut self.mesh, &reason) {
@@ -51,6 +95,7 @@ impl Shell {
     }
 
     pub(super) fn handle_closed(&mut self, id: ConnectionId, reason: &CloseReason) {
+        tracing::debug!(target: TARGET, connection = %id, %reason, "closed");
         self.decoder.remove_caller(id);
         let Some((known, gone)) = self.peers.remove(id) else {
             if let Some(mesh) = &self.mesh {
@@ -201,10 +246,9 @@ impl Shell {
             }
         }
         if let Message::Configure(asked) = &envelope.message {
-            let feature = match &asked.wanted {
-                wanted if wanted.table_servers.is_some() => Feature::TableServers,
-                wanted if wanted.min_replicas.is_some() => Feature::MinReplicas,
-                _ => Feature::Reconfiguration,
+            let feature = match asked.wanted.min_replicas {
+                Some(_) => Feature::MinReplicas,
+                None => Feature::Reconfiguration,
             };
             if let Err(refusal) = self.feature_level().require(feature) {
                 return self.peers.refuse(envelope.from, asked.request, refusal);
@@ -308,12 +352,13 @@ impl Shell {
     }
 
     fn handle_hello(&mut self, id: ConnectionId, hello: Hello) {
-        if let Some(protocol) = self.peers.admit_client(id, hello, self.mesh.is_some()) {
-            self.end_lives_before(hello.peer);
-            self.peers.name(id, hello.peer, true, protocol);
-            if let Some(caller) = self.peers.get(id).and_then(|known| known.caller.as_ref()) {
-                self.decoder.add_caller(id, caller.principal.clone());
-            }
+        let Some(protocol) = self.peers.check_hello(id, hello, self.mesh.is_some()) else { return };
+        // First, so that a client's earlier connection does not count against its limits.
+        self.end_lives_before(hello.peer);
+        let Some(known) = self.peers.admit_client(id, hello, protocol) else { return };
+        known.connection.use_budget(&self.network.client_budget);
+        if let Some(caller) = &known.caller {
+            self.decoder.add_caller(id, caller.principal.clone());
         }
     }
 }

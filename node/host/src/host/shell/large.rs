@@ -64,6 +64,10 @@ impl Jobs {
         }
     }
 
+    pub(super) const fn has_block_threads(&self) -> bool {
+        self.blocks.threads_max() > 0
+    }
+
     pub(super) fn is_building_blocks(&self) -> bool {
         self.blocks.is_running()
     }

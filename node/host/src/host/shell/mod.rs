@@ -8,8 +8,8 @@
 //!   workers    --results--> +-------------------------------+ --jobs----> workers
 //! ```
 //!
-//! The loop takes everything that waits, steps the node for each, and fires timers only then: what arrived in
-//! one burst is in one batch. The actions of a step are carried out in their order at once.
+//! The loop takes what waits, up to a limit, steps the node for each, and fires timers only then: what
+//! arrived in one burst is in one batch. The actions of a step are carried out in their order at once.
 
 mod cluster;
 mod dispatch;
@@ -38,6 +38,7 @@ use node::internal::{Action, Input};
 
 use self::large::{Done, Jobs};
 use super::catalog_file::CatalogFile;
+use super::client_queue::ClientQueue;
 use super::credentials::Credentials;
 use super::damage_file::DamageFile;
 use super::decoder::{Decoder, Request};
@@ -59,13 +60,14 @@ use super::timers::Timers;
 use super::watch::Watches;
 use crate::register::corruption;
 
-/// Network events that one turn takes before timers get theirs.
-const EVENTS_PER_TURN: usize = 64;
+/// How long the loop goes on receiving packets, or handling the messages of nodes or of clients, before the
+/// others and the timers get their turn.
+const PHASE_MAX: Duration = Duration::from_millis(2);
 /// Timers that one turn fires before events get theirs.
 const TIMERS_PER_TURN: usize = 256;
 /// With so many open commits, the main thread gives its TCP connections to the network threads.
 const BUSY_COMMITS_MIN: usize = 32;
-/// A loop that keeps sending still receives this often.
+/// A loop that always has work still receives this often.
 const POLL_INTERVAL_MAX: Duration = Duration::from_micros(500);
 /// How long a stop may take before the process ends anyway.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -82,6 +84,7 @@ pub struct Shell {
     mesh: Option<Mesh>,
     watches: Watches,
     network: Network,
+    client_queue: ClientQueue,
     decoder: Decoder,
     jobs: Jobs,
     /// These two come before the disk, so that they have ended when the lock on the directory is released.
@@ -189,8 +192,12 @@ impl Shell {
             let idle_since = Instant::now();
             self.meters.note_step(idle_since, idle_since - turn_began);
             self.tick(idle_since);
-            self.step(Input::DispatchBlockJobs);
-            self.network.endpoint().set_busy(self.is_busy());
+            if self.jobs.has_block_threads() {
+                self.step(Input::DispatchBlockJobs);
+            }
+            if self.network.has_threads() {
+                self.network.endpoint().set_busy(self.is_busy());
+            }
             if self.services.archive.is_some() {
                 self.step(Input::DispatchArchiveRequests);
             }
@@ -286,16 +293,23 @@ impl Shell {
         self.peers.guard.iter().for_each(|guard| self.decoder.set_checker(guard.checker()));
     }
 
-    /// Lets the connections send, if they have anything.
+    /// Lets the connections send and receive. Returns whether they had anything to send.
     async fn flush_sent(&mut self) -> bool {
         let has_sent = std::mem::take(&mut self.has_sent);
-        if has_sent && self.polled_at.elapsed() > POLL_INTERVAL_MAX {
+        if self.polled_at.elapsed() > POLL_INTERVAL_MAX {
             tokio::task::yield_now().await;
             self.polled_at = Instant::now();
         } else if has_sent {
             // Over QUIC, a frame passes two tasks.
             run_ready_tasks().await;
             run_ready_tasks().await;
+        }
+        // Heartbeats share the socket with the clients, so no queue may form there.
+        if self.network.endpoint().has_unread_packets() {
+            let end = Instant::now() + PHASE_MAX;
+            while self.network.endpoint().has_unread_packets() && Instant::now() < end {
+                run_ready_tasks().await;
+            }
         }
         has_sent
     }
@@ -405,6 +419,7 @@ impl Shell {
         is_due
             || self.disk.driver().has_completions()
             || !self.network.events.is_empty()
+            || !self.client_queue.is_empty()
             || self.services.tables.has_responses()
     }
 
@@ -446,13 +461,6 @@ impl Shell {
         };
         let detail = format!("{what}; stop all nodes and run `millrace cluster recover`");
         self.halt.get_or_insert(Halt { reason: "corrupt_register", detail });
-    }
-
-    fn take_events(&mut self) {
-        for _ in 0..EVENTS_PER_TURN {
-            let Ok(event) = self.network.events.try_recv() else { return };
-            self.handle_event(event);
-        }
     }
 
     fn fire_timers(&mut self) {

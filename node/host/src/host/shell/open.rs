@@ -16,6 +16,7 @@ use super::Shell;
 use super::large::{BLOCK_JOB_BYTES_MIN, Jobs};
 use crate::host::ages::AgesFile;
 use crate::host::catalog_file::CatalogFile;
+use crate::host::client_queue::ClientQueue;
 use crate::host::config::Config;
 use crate::host::credentials::{Credentials, certificates};
 use crate::host::damage_file::DamageFile;
@@ -100,6 +101,7 @@ impl Shell {
             peers,
             watches: Default::default(),
             network,
+            client_queue: ClientQueue::new(),
             decoder,
             jobs: Jobs::new(&config.knobs, proxy_threads),
             register,
