@@ -10,11 +10,12 @@ use cli_support::output::{Output, progress};
 use client::Transaction;
 use client::async_client::Client;
 use common::{Prng, StreamId};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use millrace_client::{Database, Limits, RunOptions, Table};
 use serde_json::json;
 
 use super::accounts::Costs;
-use super::{Latencies, LoadArgs, Target, close_clients, extend, round};
+use super::{CONCURRENT_OPENS, Latencies, LoadArgs, Target, close_clients, extend, round};
 use crate::streams::ensure_stream;
 
 /// One connection, and where it writes.
@@ -29,10 +30,9 @@ pub(super) async fn run(load: &LoadArgs, records: u64, size: usize, output: Outp
     let target = Target::open(&load.target)?;
     for clients in &load.clients {
         let handles = load.open(&target.connect, *clients).await?;
-        let mut writers = Vec::new();
-        for (index, client) in handles.iter().enumerate() {
-            writers.push(Writer::open(client, load.table_keys, index % load.tables).await?);
-        }
+        let opening = stream::iter(handles.iter().enumerate())
+            .map(|(index, client)| Writer::open(client, load.table_keys, index % load.tables));
+        let writers: Vec<_> = opening.buffered(CONCURRENT_OPENS).try_collect().await?;
         let (latencies, costs) =
             measure(&target, &writers, *clients, (records, size), load).await?;
         let seconds = load.seconds as f64;
