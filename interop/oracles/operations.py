@@ -73,6 +73,9 @@ class Operator:
 
     def raise_feature_level(self) -> None:
         cluster = self.cluster
+        # Another operation may have needed it.
+        if HOLD_OPTION not in cluster.options:
+            return
         cluster.options.remove(HOLD_OPTION)
         for node, server in cluster.servers.items():
             expect_same("the held level", [self._status()["identity"]["feature_level"]], [HELD_LEVEL])
@@ -84,6 +87,13 @@ class Operator:
             return bool(identity["feature_level"] == identity["feature_level_max"] > HELD_LEVEL)
 
         wait_until("the feature level to rise", lambda: all(map(has_risen, cluster.servers)), pause=0.2)
+
+    def name_table_server(self) -> None:
+        """With two replicas on three nodes, it also gets tables whose log it lacks."""
+        self.raise_feature_level()
+        node = max(self.cluster.servers)
+        report = json.loads(self.cluster.cli("cluster", "configure", "--table-servers", node, "-o", "json"))
+        expect_same("the table servers", report["table_servers"], [f"n{node}"])
 
     def _change_addresses(self, *command: Argument) -> None:
         """Kafka and the API keep their ports, as behind a load balancer."""
@@ -124,6 +134,7 @@ OPERATIONS: list[Operation] = [
     Operator.replace_host,
     Operator.fork_cluster,
     Operator.raise_feature_level,
+    Operator.name_table_server,
 ]
 
 

@@ -22,6 +22,7 @@ from interop.sql.frontend import RETRYABLE_STATES, Connection, Frontend
 # Short, so that faults cause unknown outcomes. A timeout fails no check.
 TIMEOUT_SECONDS = 5
 SAVEPOINT_FRACTION = 0.1
+HOT_ROW_SESSIONS = 4
 READER = "table reader"
 # A lost connection has no SQLSTATE.
 UNKNOWN_STATES = ("08007", None)
@@ -33,6 +34,7 @@ def connect_all(
     """Frontends and SDK connections have two clients each, which share their caches."""
     return [
         *(SqlClient(frontend) for frontend in frontends * 2),
+        *(HotRowClient(frontends[0]) for _ in range(HOT_ROW_SESSIONS)),
         *(ApiClient(cluster, index, bug) for index in range(len(cluster.api))),
         ReaderClient(cluster, 0, bug),
         *(SdkClient(sdk, bug) for sdk in sdks * 2),
@@ -41,6 +43,10 @@ def connect_all(
 
 class Client(ABC):
     interface: str
+
+    def choose(self, first_key: Key, operations: list[Append | Read]) -> list[Append | Read]:
+        """Its next transaction, from random operations and the first of the active keys."""
+        return operations
 
     @abstractmethod
     def execute(self, transaction: Transaction, random: Random) -> Outcome:
@@ -90,6 +96,14 @@ class SqlClient(Client):
             condition = random.choice([f"id = {id}", f"id BETWEEN {id} AND {id + 1}"])
             rows = session.execute(f"SELECT id, list FROM {table} WHERE {condition}")
             operation.elements = decode_list(" ".join(text for found, text in rows if found == id))
+
+
+class HotRowClient(SqlClient):
+    """Several on one frontend append to the same row, so they wait for each other and commit together."""
+
+    def choose(self, first_key: Key, operations: list[Append | Read]) -> list[Append | Read]:
+        appends = [Append(first_key, each.element) for each in operations if isinstance(each, Append)]
+        return [*appends] or [Read(first_key)]
 
 
 class ApiClient(Client):

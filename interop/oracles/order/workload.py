@@ -92,18 +92,19 @@ class Workload:
 
     def _run_client(self, client: Client, random: Random) -> None:
         while not self.stopping.is_set():
-            transaction = Transaction(client.interface, self._operations(random), monotonic())
+            transaction = Transaction(client.interface, self._operations(client, random), monotonic())
             self.history.append(transaction)
             transaction.outcome = client.execute(transaction, random)
             transaction.end = monotonic()
             self.stopping.wait(ERROR_PAUSE_SECONDS if transaction.error else PAUSE_SECONDS)
 
-    def _operations(self, random: Random) -> list[Append | Read]:
+    def _operations(self, client: Client, random: Random) -> list[Append | Read]:
         first_id = len(self.history) // TRANSACTIONS_PER_KEY if self.fixed_id is None else self.fixed_id
         tables = random.choices(list(TABLES), list(TABLES.values()), k=random.randint(1, OPERATIONS_MAX))
         keys = [Key(table, first_id + random.randrange(ACTIVE_KEYS)) for table in tables]
         fraction = random.choice([0, 0.5, 0.5, 1])
-        return [Append(key, next(self.elements)) if random.random() < fraction else Read(key) for key in keys]
+        drawn = [Append(of, next(self.elements)) if random.random() < fraction else Read(of) for of in keys]
+        return client.choose(Key(next(iter(TABLES)), first_id), drawn)
 
     def _run_ddl(self, random: Random) -> None:
         """Repeats each change until it commits."""

@@ -23,6 +23,8 @@ event = EVENTS.register
 RANGE_IDS = 6
 TTL_MS = 100
 DRAFT_COUNT = 10
+HOT_SESSIONS = 8
+HOT_UPDATES = 4
 # PostgreSQL stores such a value out of line, and omits it from an update that does not change it.
 TOAST_BYTES = 4000
 
@@ -118,6 +120,27 @@ def update(subject: Subject) -> None:
     subject.execute(f"UPDATE {subject.name} SET v = '{text}' WHERE id >= {first} AND id < {IDS.stop}")
     subject.model.apply({id: row | {"v": text} for id, row in rows.items() if id >= first})
     change_id(subject, first)
+
+
+@event(lambda subject: subject.kind in (Kind.TYPED_TABLE, Kind.SQL_TABLE))
+def hot_row(subject: Subject) -> None:
+    """Sessions update one row until some of them have committed in one version."""
+    via, id = subject.via, next(subject.unique_ids)
+    row = {"id": id, "v": subject.new_text()}
+    subject.execute(f"INSERT INTO {subject.name} (id, v) VALUES ({id}, '{row['v']}')")
+
+    def update(_: int) -> None:
+        via.sql(f"UPDATE {subject.name} SET v = v || '+' WHERE id = {id}", times=HOT_UPDATES)
+
+    def shares_a_version() -> bool:
+        before = via.sdk.latest_version()
+        concurrently(range(HOT_SESSIONS), update)
+        row["v"] = f"{row['v']}{'+' * HOT_SESSIONS * HOT_UPDATES}"
+        with via.sdk.pull(subject.table(), after=before) as pull:
+            return any(len({record.transaction for record in batch.records}) > 1 for batch in pull)
+
+    wait_until("transactions to commit together", shares_a_version)
+    subject.model.apply({id: row})
 
 
 @event(lambda subject: subject.is_typed and subject.accepts_keys)

@@ -93,7 +93,7 @@ class Interfaces:
         streams = map(json.loads, self.cluster.cli("cursor", "list", "-o", "json").splitlines())
         return any(cursor["cursor"] == consumer for stream in streams for cursor in stream["cursors"])
 
-    def sql(self, statements: str) -> list[Row]:
+    def sql(self, statements: str, times: int = 1) -> list[Row]:
         with self.frontend.connect() as session:
             cursor = session.cursor(row_factory=dict_row)
 
@@ -106,7 +106,8 @@ class Interfaces:
                     raise
                 return True
 
-            wait_until(statements, commits)
+            for _ in range(times):
+                wait_until(statements, commits)
             return cursor.fetchall() if cursor.description else []
 
     def kafka(self, topic: str) -> Confluent:
