@@ -40,7 +40,7 @@ class System:
             self.url = frontend.url
             servers = [frontend, *self.cluster.servers.values()]
         else:
-            database = Postgres(context, ("shared_buffers=2GB", "max_wal_size=8GB"))
+            self.database = database = Postgres(context, ("shared_buffers=2GB", "max_wal_size=8GB"))
             self.url = url_of(database)
             servers = [database.server, *(database.start_synchronous_standbys(2) if replicas > 1 else [])]
         self.pids = [server.process.pid for server in servers]
@@ -49,6 +49,10 @@ class System:
             session.execute("CREATE TABLE events (k bigint PRIMARY KEY, v text)")
 
     def measure(self, work: Work) -> Figures:
+        # The systems share a disk. PostgreSQL's writes can stall it so long that a log server is left out.
+        os.sync()
+        if self.cluster and len(self.cluster.servers) > 1:
+            self.cluster.wait_until_replicated()
         before = self.costs_once_idle()
         units, seconds = work(self)
         costs = self.costs_once_idle() - before
@@ -63,8 +67,7 @@ class System:
                 self.cluster.status(of)["counters"]["versions"] for of in self.cluster.servers
             )
         else:
-            with psycopg.connect(self.url, autocommit=True) as session:
-                session.execute("CHECKPOINT")
+            self.database.checkpoint()
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
                 fields = (process / "stat").read_text().rpartition(")")[2].split()

@@ -6,6 +6,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from interop.harness import DIE_WITH_PARENT, HOST, Context, Failure, Server, free_port, run
@@ -50,6 +51,7 @@ class Postgres:
         self.directory = directory
         self.settings = settings
         self.as_owner = as_owner
+        self.standby_urls: list[str] = []
         self.server = self._start("postgres", data, self.port)
 
     def start_standby(self, name: str, port: int) -> Server:
@@ -60,6 +62,7 @@ class Postgres:
             cwd=self.directory,
             env={"PGPASSWORD": self.password},
         )
+        self.standby_urls.append(f"postgres://{USER}@{HOST}:{port}/postgres")
         return self._start(name, self.directory / name, port)
 
     def start_synchronous_standbys(self, count: int) -> list[Server]:
@@ -71,11 +74,23 @@ class Postgres:
         self.server.wait_until("synchronous standbys", lambda: int(self.sql(query)) == count)
         return standbys
 
+    def checkpoint(self) -> None:
+        """Also on the standbys, which would otherwise write their pages for minutes afterwards."""
+        self.sql("CHECKPOINT")
+        end = self.sql("SELECT pg_current_wal_flush_lsn()").strip()
+        has_replayed = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
+        for url in self.standby_urls:
+            self.server.wait_until("the replay", partial(self._is_true, has_replayed, url))
+            self.sql("CHECKPOINT", url)
+
     def sql(self, statements: str, url: str | None = None) -> str:
         """Runs the statements in one transaction, and returns the rows."""
         psql = (self.programs / "psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align")
         env = {"PGPASSWORD": self.password}
         return run(*self.prefix, *psql, "--command", statements, url or self.url, env=env)
+
+    def _is_true(self, query: str, url: str) -> bool:
+        return self.sql(query, url).strip() == "t"
 
     def _start(self, name: str, data: Path, port: int) -> Server:
         server = Server(
