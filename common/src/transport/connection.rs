@@ -134,7 +134,7 @@ impl Connection {
     /// Counts its further frames against this budget, and not against the endpoint's. The first call holds.
     #[doc(hidden)]
     pub fn use_budget(&self, budget: &InboundBudget) {
-        either!(self, link => link.budget.get_or_init(|| budget.clone()));
+        let _is_set = either!(self, link => link.budget.set(budget.clone()));
     }
 
     /// Bytes that wait in a lane's queue, with the write that is under way.

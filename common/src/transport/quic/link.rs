@@ -3,11 +3,11 @@
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use quinn::VarInt;
 use tokio::sync::mpsc::{self, error::TrySendError};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::timeout;
 
 use crate::transport::close::{CloseCode, CloseReason};
@@ -24,7 +24,7 @@ pub(in crate::transport) struct Shared {
     pub(super) queues: [Queue; LANES],
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) frame_bytes_max: usize,
-    pub(in crate::transport) budget: OnceLock<InboundBudget>,
+    pub(in crate::transport) budget: OnceCell<InboundBudget>,
     /// True once `drain` was called.
     pub(super) draining: watch::Sender<bool>,
     /// Writers that have not ended.

@@ -21,12 +21,12 @@ pub(super) mod tuning;
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use tokio::sync::mpsc;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
@@ -97,7 +97,7 @@ impl Unstarted {
             }),
             queue_bytes_max: AtomicUsize::new(context.options.queue_bytes_max),
             frame_bytes_max: context.options.frame_bytes_max,
-            budget: OnceLock::new(),
+            budget: OnceCell::new(),
             draining: watch::Sender::new(false),
             writers: watch::Sender::new(LANES),
             local_reason: Mutex::new(None),

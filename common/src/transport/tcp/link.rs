@@ -4,11 +4,10 @@ use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::timeout;
 
 use super::chunk::Control;
@@ -33,7 +32,7 @@ pub(in crate::transport) struct Link {
     pub(in crate::transport) rtt: Duration,
     pub(in crate::transport) segment_bytes: u16,
     pub(in crate::transport) frame_bytes_max: usize,
-    pub(in crate::transport) budget: OnceLock<InboundBudget>,
+    pub(in crate::transport) budget: OnceCell<InboundBudget>,
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) counters: Counters,
     pub(super) queue: SendQueue<Queued, Ending, LANES>,

@@ -13,13 +13,13 @@ use core::net::SocketAddr;
 use core::sync::atomic::AtomicUsize;
 use core::time::Duration;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
@@ -101,7 +101,7 @@ impl Unstarted {
             segment_bytes: opened.segment_bytes,
             frame_bytes_max: options.frame_bytes_max,
             queue_bytes_max: AtomicUsize::new(options.queue_bytes_max),
-            budget: OnceLock::new(),
+            budget: OnceCell::new(),
             counters: Counters::default(),
             queue: SendQueue::new(options.queue_frames_max),
             joined_bytes: Default::default(),
