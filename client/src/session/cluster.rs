@@ -198,12 +198,13 @@ impl Cluster {
         };
         // An unreachable log server may have restarted and joined an epoch that this client has not heard of.
         // If it has a stream's only replica, no request to another node would reveal that, so keep polling.
-        let is_settled = |server: &Endpoint| {
+        // A client with fixed addresses learns that when it connects to the node, if it ever does.
+        let needs_no_poll = |server: &Endpoint| {
             self.reaches(*server)
                 || (self.has_fixed_addresses && !self.links.contains_key(&server.node))
         };
         let is_in_order = view.proxies.iter().any(|proxy| self.reaches(*proxy))
-            && view.log_servers.iter().all(is_settled);
+            && view.log_servers.iter().all(needs_no_poll);
         if is_in_order && self.replica_shortage.is_none() {
             self.in_doubt = false;
             self.backoff.reset();

@@ -12,17 +12,17 @@ use common::transport::{CloseReason, ConnectionId, Inbound};
 use super::decoder::Decoded;
 
 /// In the order of arrival. The clients' [budget](super::network::Network::client_budget) limits its frames.
-pub(super) struct ClientQueue<B = Batch> {
+pub(super) struct ClientQueue<B = Received> {
     events: VecDeque<ClientEvent<B>>,
 }
 
-pub(super) enum ClientEvent<B = Batch> {
+pub(super) enum ClientEvent<B = Received> {
     Frames(B),
     Closed(ConnectionId, CloseReason),
 }
 
 /// The frames that one connection has received together.
-pub(super) struct Batch {
+pub(super) struct Received {
     frames: vec::IntoIter<Bytes>,
     /// Empty unless a network thread has decoded them.
     decoded: vec::IntoIter<Decoded>,
@@ -40,7 +40,7 @@ impl<B: ExactSizeIterator> ClientQueue<B> {
     }
 
     pub(super) fn push(&mut self, event: ClientEvent<B>) {
-        if !matches!(&event, ClientEvent::Frames(batch) if batch.len() == 0) {
+        if !matches!(&event, ClientEvent::Frames(received) if received.len() == 0) {
             self.events.push_back(event);
         }
     }
@@ -48,27 +48,27 @@ impl<B: ExactSizeIterator> ClientQueue<B> {
     /// The next frame or closed connection, until `event_count` events have ended.
     pub(super) fn pop(&mut self, event_count: &mut usize) -> Option<ClientEvent<B::Item>> {
         let count_after = event_count.checked_sub(1)?;
-        if let ClientEvent::Frames(batch) = self.events.front_mut()?
-            && batch.len() > 1
+        if let ClientEvent::Frames(received) = self.events.front_mut()?
+            && received.len() > 1
         {
-            return batch.next().map(ClientEvent::Frames);
+            return received.next().map(ClientEvent::Frames);
         }
         *event_count = count_after;
         match self.events.pop_front()? {
-            ClientEvent::Frames(mut batch) => batch.next().map(ClientEvent::Frames),
+            ClientEvent::Frames(mut received) => received.next().map(ClientEvent::Frames),
             ClientEvent::Closed(id, reason) => Some(ClientEvent::Closed(id, reason)),
         }
     }
 }
 
-impl Batch {
+impl Received {
     pub(super) fn new(mut inbound: Inbound) -> Self {
         let decoded = inbound.take_inspected::<Vec<Decoded>>().unwrap_or_default().into_iter();
         Self { frames: core::mem::take(&mut inbound.frames).into_iter(), decoded, inbound }
     }
 }
 
-impl Iterator for Batch {
+impl Iterator for Received {
     type Item = (ConnectionId, Bytes, Option<Decoded>);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -80,7 +80,7 @@ impl Iterator for Batch {
     }
 }
 
-impl ExactSizeIterator for Batch {}
+impl ExactSizeIterator for Received {}
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use node::internal::{Input, request_to_prepare};
 
 use super::{PHASE_MAX, Shell, released_readers};
 use crate::access::Principal;
-use crate::host::client_queue::{Batch, ClientEvent};
+use crate::host::client_queue::{ClientEvent, Received};
 use crate::host::decoder::{Checks, Decoded, Request};
 use crate::host::guard::{Judged, Lookup};
 use crate::host::mesh::is_shutdown;
@@ -65,15 +65,15 @@ impl Shell {
                 self.peers.insert(Known::new(connection, self.credentials.revocation()));
             }
             Event::Frames(inbound) if self.peers.is_client(inbound.connection) => {
-                self.client_queue.push(ClientEvent::Frames(Batch::new(inbound)));
+                self.client_queue.push(ClientEvent::Frames(Received::new(inbound)));
             }
             Event::Closed { connection, reason } if self.peers.is_client(connection) => {
                 self.client_queue.push(ClientEvent::Closed(connection, reason));
             }
             Event::Frames(inbound) => {
-                let mut batch = Batch::new(inbound);
+                let mut received = Received::new(inbound);
                 self.machine.freeze_clocks();
-                for (id, frame, decoded) in batch.by_ref() {
+                for (id, frame, decoded) in received.by_ref() {
                     self.handle_frame(id, &frame, decoded);
                     if self.peers.is_client(id) {
                         break;
@@ -81,7 +81,7 @@ impl Shell {
                 }
                 self.machine.resume_clocks();
                 // What has followed a client's hello.
-                self.client_queue.push(ClientEvent::Frames(batch));
+                self.client_queue.push(ClientEvent::Frames(received));
             }
             Event::Closed { connection, reason } => self.handle_closed(connection, &reason),
             Event::Refused { remote, reason } => {
