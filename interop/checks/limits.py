@@ -6,10 +6,10 @@ It also measures the longest pause of small commits beside each request, so run 
 import resource
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from subprocess import PIPE
+from typing import Any
 
 from interop.checks.reader_costs import install_package
 from interop.harness import DIE_WITH_PARENT, Argument, Context, Server, expect, run, wait_until
@@ -23,6 +23,7 @@ FULL_BUDGET_BYTES = 8 << 30
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 # Seven eighths of --connections-max, less the nodes' own clients.
 CLIENTS = 7100
+COMMITS_PER_CLIENT = 30
 # Beside Kafka, TCP has a quarter of the open files. Further clients use QUIC.
 TCP_CLIENTS = min(CLIENTS - 2000, OPEN_FILES // 4 - 100)
 CONNECTIONS = {"tcp": TCP_CLIENTS, "quic": CLIENTS - TCP_CLIENTS}
@@ -148,20 +149,24 @@ def commit_at_once(cluster: Millrace, transport: str) -> None:
 
 
 def hold_connections(cluster: Millrace) -> None:
-    """Those of both transports together. They all end at once."""
+    """Those of both transports together. They all commit, and then end at once."""
     node = min(cluster.leader(), 2)
     with Context(cluster.context.subdirectory("clients"), cluster.context.options) as own:
         commands = {transport: appenders(cluster, node, transport, 3600) for transport in CONNECTIONS}
         loads = [Server(own, own.directory / f"{name}.log", *command) for name, command in commands.items()]
 
-        def has_all() -> bool:
+        def status() -> Any:
             for load in loads:
                 load.expect_running()
-            network = cluster.status(node)["network"]
-            return bool(network["tcp_connections"] + network["quic_connections"] >= 0.99 * CLIENTS)
+            return cluster.status(node)
+
+        def has_all() -> bool:
+            network = status()["network"]
+            return bool(network["tcp_connections"] + network["quic_connections"] >= CLIENTS)
 
         wait_until("all connections", has_all, 1, 600)
-        time.sleep(5)
+        commits_min = status()["counters"]["commits"] + COMMITS_PER_CLIENT * CLIENTS
+        wait_until("their commits", lambda: status()["counters"]["commits"] >= commits_min, 1, 600)
 
 
 def appenders(cluster: Millrace, node: int, transport: str, seconds: int) -> list[Argument]:
