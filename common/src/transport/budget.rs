@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes that some connections share. When they are used up, those connections stop reading.
 #[derive(Clone, Debug)]
-pub struct InboundBudget {
+pub(super) struct InboundBudget {
     free: Arc<Semaphore>,
     bytes_max: u32,
     batch_bytes_min: usize,
@@ -15,11 +15,7 @@ pub struct InboundBudget {
 
 impl InboundBudget {
     /// Each batch of frames counts as at least `batch_bytes_min`, which limits their number too.
-    ///
-    /// # Panics
-    /// If `bytes_max` does not fit 32 bits.
-    #[must_use]
-    pub fn new(bytes_max: usize, batch_bytes_min: usize) -> Self {
+    pub(super) fn new(bytes_max: usize, batch_bytes_min: usize) -> Self {
         let free = Arc::new(Semaphore::new(bytes_max));
         let bytes_max = u32::try_from(bytes_max).expect("a budget fits 32 bits");
         Self { free, bytes_max, batch_bytes_min }

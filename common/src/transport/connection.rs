@@ -9,13 +9,14 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
+use tokio::runtime::Handle;
 
 use super::close::{CloseCode, CloseReason};
 use super::frame::claimed_bytes;
 use super::quic::link::Shared;
 use super::stats::{Drained, SendError, Stats};
 use super::tcp::link::Link as TcpLink;
-use super::{ConnectionId, FRAME_BYTES_MIN, InboundBudget, Lane, Transport};
+use super::{ConnectionId, FRAME_BYTES_MIN, Lane, Transport};
 use crate::message::MessageLane;
 use crate::wire::{self, Envelope, Frame};
 
@@ -131,10 +132,15 @@ impl Connection {
         either!(self, link => link.queue_bytes_max.store(bytes_max, Ordering::Relaxed));
     }
 
-    /// Counts its further frames against this budget, and not against the endpoint's. The first call holds.
+    /// Whether it runs on another runtime than the caller's, and cannot move.
     #[doc(hidden)]
-    pub fn use_budget(&self, budget: &InboundBudget) {
-        let _is_set = either!(self, link => link.budget.set(budget.clone()));
+    #[must_use]
+    pub fn is_bound_to_other_thread(&self) -> bool {
+        matches!(&self.link, Link::Quic(link) if link.runtime != Handle::current().id())
+    }
+
+    pub(super) fn mark_as_node(&self) {
+        either!(self, link => link.is_node.store(true, Ordering::Relaxed));
     }
 
     /// Bytes that wait in a lane's queue, with the write that is under way.

@@ -1,37 +1,36 @@
 //! The limits, event queue and registry that the connections of one endpoint share.
 
 use core::panic::AssertUnwindSafe;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use tokio::runtime::{self, Handle};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::admission::Admission;
 use super::budget::InboundBudget;
 use super::close::CloseReason;
 use super::event::{Event, Inbound, Inspected};
 use super::frame::{self, Buffers};
-use super::handshakes::Handshakes;
+use super::stats::Counters;
 use super::tcp::registry::Connections;
 use super::threads::{NetworkThreads, Placement};
 use super::{ConnectionId, Lane, Options};
 
-/// Two for each node of the largest cluster, so that a link can be replaced.
-const NODE_SLOTS: usize = 256;
+/// No hello is longer.
+const HELLO_BYTES_MAX: usize = 4096;
 
 /// What all connections of an endpoint share.
 pub(super) struct Context {
     pub(super) options: Options,
     pub(super) events: mpsc::Sender<Event>,
-    /// For the connections that the owner has given no other.
     inbound_budget: InboundBudget,
+    /// If the owner has set it, it replaces the other one for every peer that is not known to be a node.
+    pub(super) client_budget: OnceCell<InboundBudget>,
     pub(super) buffers: Buffers,
-    pub(super) slots: Arc<Semaphore>,
-    /// For nodes, when all other slots are taken.
-    pub(super) node_slots: Arc<Semaphore>,
+    pub(super) admission: Admission,
     pub(super) dials: Arc<Semaphore>,
-    pub(super) handshakes: Handshakes,
     pub(super) tcp: Connections,
     /// With the endpoint's own runtime, which does not call it.
     pub(super) inspect: OnceCell<(Inspect, runtime::Id)>,
@@ -47,11 +46,10 @@ impl Context {
         Self {
             events,
             inbound_budget: InboundBudget::new(options.inbound_bytes_max, 0),
+            client_budget: OnceCell::new(),
             buffers: frame::buffers(2 * options.inbound_bytes_max.max(options.frame_bytes_max)),
-            slots: Arc::new(Semaphore::new(options.connections_max)),
-            node_slots: Arc::new(Semaphore::new(NODE_SLOTS)),
+            admission: Admission::new(&options),
             dials: Arc::new(Semaphore::new(options.connections_max)),
-            handshakes: Handshakes::new(options.attempt_deadline / 2),
             tcp: Connections::new(),
             inspect: OnceCell::new(),
             placement: Mutex::new(Arc::new(Placement::new(&NetworkThreads::default()))),
@@ -78,6 +76,14 @@ impl Context {
         CloseReason::from_quinn(error, &self.options.protocols)
     }
 
+    /// The budget of a connection's latest frames. A node's hello must not wait for the clients' budget.
+    pub(super) fn budget(&self, is_node: &AtomicBool, received: &Counters) -> &InboundBudget {
+        let may_be_hello = received.frames_received.load(Ordering::Relaxed) == 1
+            && received.bytes_received.load(Ordering::Relaxed) <= HELLO_BYTES_MAX as u64;
+        let is_client = !(may_be_hello || is_node.load(Ordering::Relaxed));
+        self.client_budget.get().filter(|_| is_client).unwrap_or(&self.inbound_budget)
+    }
+
     /// Gives received frames to the owner, once there is budget and room among the events. False: the owner
     /// is gone.
     pub(super) async fn deliver(
@@ -85,9 +91,9 @@ impl Context {
         connection: ConnectionId,
         lane: Lane,
         frames: Vec<Bytes>,
-        budget: Option<&InboundBudget>,
+        budget: &InboundBudget,
     ) -> bool {
-        let budget = budget.unwrap_or(&self.inbound_budget).acquire(&frames).await;
+        let budget = budget.acquire(&frames).await;
         self.events.send(self.event(connection, lane, frames, budget)).await.is_ok()
     }
 
@@ -97,9 +103,9 @@ impl Context {
         connection: ConnectionId,
         lane: Lane,
         frames: Vec<Bytes>,
-        budget: Option<&InboundBudget>,
+        budget: &InboundBudget,
     ) -> Result<(), Vec<Bytes>> {
-        let budget = budget.unwrap_or(&self.inbound_budget).try_acquire(&frames);
+        let budget = budget.try_acquire(&frames);
         let (Some(budget), Ok(room)) = (budget, self.events.try_reserve()) else {
             return Err(frames);
         };

@@ -191,6 +191,8 @@ impl Dial<'_> {
     where
         F: Future<Output = Result<T, ConnectFailure>> + Send + 'static,
     {
+        let admission = &self.endpoint.context.admission;
+        remotes.iter().for_each(|remote| admission.note_node(transport, *remote));
         let (mut waiting, mut running) = (remotes.iter().copied(), JoinSet::new());
         loop {
             if let Some(remote) = waiting.next() {

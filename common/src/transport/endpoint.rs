@@ -22,6 +22,7 @@ use quinn::{Endpoint, Incoming, RecvStream, ServerConfig, TokioRuntime, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
+use super::budget::InboundBudget;
 use super::close::{CloseCode, CloseReason};
 use super::context::Context;
 use super::error::{BindError, ConnectFailure};
@@ -32,7 +33,7 @@ use super::settings::{Accepting, Dialing};
 use super::tcp;
 use super::threads::NetworkThreads;
 use super::tls::{self, ClientTls, LoadedServerTls, ServerTls};
-use super::{LANES, Lane, Options, PROTOCOL_PROBE};
+use super::{Connection, LANES, Lane, Options, PROTOCOL_PROBE};
 
 /// A UDP socket with its connections. Cheap to clone. It lives until [`close`](Self::close) or
 /// until the receiver of its events is dropped.
@@ -119,7 +120,8 @@ impl QuicEndpoint {
     }
 
     /// Also accepts TCP connections, on the UDP socket's address and port: at most `sockets_max` of
-    /// [`Options::connections_max`], since each takes a file descriptor. A client's endpoint ignores it.
+    /// [`Options::connections_max`], since each takes a file descriptor, and a few more from the hosts that
+    /// it has dialed. A client's endpoint ignores it.
     ///
     /// # Errors
     /// If the port cannot be bound.
@@ -146,6 +148,22 @@ impl QuicEndpoint {
         let inspect: super::context::Inspect =
             Box::new(move |id, frames| Box::new(inspect(id, frames)));
         let _is_set = self.context.inspect.set((inspect, tokio::runtime::Handle::current().id()));
+    }
+
+    /// Gives the received frames of all peers but nodes a budget of their own, in which each batch counts as
+    /// at least `batch_bytes_min`. Call it once.
+    #[doc(hidden)]
+    pub fn limit_clients(&self, bytes_max: usize, batch_bytes_min: usize) {
+        let _is_set =
+            self.context.client_budget.set(InboundBudget::new(bytes_max, batch_bytes_min));
+    }
+
+    /// Keeps this connection, and later ones from its address, from waiting for clients. Call it before the
+    /// peer's second frame is due.
+    #[doc(hidden)]
+    pub fn treat_as_node(&self, connection: &Connection) {
+        connection.mark_as_node();
+        self.context.admission.note_node(connection.transport(), connection.remote());
     }
 
     /// While the endpoint's thread is busy, its active TCP connections move to the network threads for good.
@@ -207,7 +225,6 @@ impl QuicEndpoint {
     ) -> Result<(quinn::Connection, Streams), ConnectFailure> {
         let context = &*self.context;
         let config = self.dialing()?.config(&context.options, remote);
-        context.placement().note_dialed(remote);
         let connecting = self
             .quinn
             .connect_with(config, remote, &server_name)
@@ -232,28 +249,18 @@ impl QuicEndpoint {
 /// Takes connections until the endpoint is closed.
 async fn accept(quinn: Endpoint, accepting: watch::Receiver<Accepting>, context: Arc<Context>) {
     while let Some(incoming) = quinn.accept().await {
-        let placement = context.placement();
-        let is_node = placement.was_dialed(incoming.remote_address());
-        let slot = match Arc::clone(&context.slots).try_acquire_owned() {
-            Err(_) if is_node => Arc::clone(&context.node_slots).try_acquire_owned(),
-            slot => slot,
-        };
-        let Ok(slot) = slot else {
+        let Some(admitted) = context.admission.admit_quic(incoming.remote_address()) else {
             incoming.refuse();
             continue;
         };
         let loopback = tuning::is_loopback(incoming.remote_address());
         let accepting = accepting.borrow();
         let config = Arc::clone(if loopback { &accepting.loopback } else { &accepting.routed });
-        // A node's handshake waits for no client's, and its connection stays on this thread.
-        if is_node {
-            tokio::spawn(welcome(incoming, config, Arc::clone(&context), vec![slot]));
-            continue;
-        }
-        let (thread, local_slot) = placement.of_quic();
-        let slots = Vec::from_iter([slot].into_iter().chain(local_slot));
+        let placement = context.placement();
+        let (thread, local_slot) = placement.of_quic(admitted.has_node_address);
+        let slots = Vec::from_iter(admitted.slots.into_iter().chain(local_slot));
         let handshake = welcome(incoming, config, Arc::clone(&context), slots);
-        context.handshakes.start(&thread.runtime, handshake);
+        admitted.handshakes.start(&thread.runtime, handshake);
     }
 }
 

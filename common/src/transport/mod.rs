@@ -42,6 +42,7 @@
 //! for long should copy it.
 
 mod address;
+mod admission;
 mod budget;
 mod close;
 mod connection;
@@ -73,8 +74,6 @@ pub use self::event::{Event, Inbound};
 use crate::wire::FRAME_BYTES_MAX;
 
 pub use address::{Transport, host};
-#[doc(hidden)]
-pub use budget::InboundBudget;
 pub use close::{CloseCode, CloseReason};
 pub use connection::Connection;
 pub use endpoint::QuicEndpoint;
@@ -168,7 +167,7 @@ pub struct Options {
     /// Events that the owner has not taken yet.
     pub events_max: usize,
     /// Connections that an endpoint has taken, with those that are still opening; and as many that it has
-    /// dialed. Beyond the limit, it still takes a few QUIC connections from addresses that it has dialed.
+    /// dialed. Beyond the limit, it still takes a few connections from addresses that it has dialed.
     pub connections_max: usize,
     /// From the first packet to open lanes, at each address.
     pub attempt_deadline: Duration,

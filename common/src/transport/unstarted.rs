@@ -23,7 +23,8 @@ impl Unstarted {
     pub(super) fn start(self, context: &Arc<Context>) {
         match self {
             Self::Quic(unstarted) => unstarted.start(context),
-            Self::Tcp(unstarted) => unstarted.start(),
+            // Only nodes are dialed.
+            Self::Tcp(unstarted) => unstarted.start(true),
         }
     }
 }

@@ -1,18 +1,18 @@
 //! The send queues and the state that the handles and tasks of a QUIC connection share.
 
 use core::net::SocketAddr;
-use core::sync::atomic::{AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use core::time::Duration;
 use std::sync::{Mutex, PoisonError};
 
 use quinn::VarInt;
 use tokio::sync::mpsc::{self, error::TrySendError};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::transport::close::{CloseCode, CloseReason};
 use crate::transport::stats::{Counters, Drained, SendError};
-use crate::transport::{ConnectionId, InboundBudget, LANES, Lane};
+use crate::transport::{ConnectionId, LANES, Lane};
 use crate::wire::Frame;
 
 /// What the handles and the tasks of a QUIC connection share.
@@ -21,10 +21,12 @@ pub(in crate::transport) struct Shared {
     pub(in crate::transport) id: ConnectionId,
     pub(in crate::transport) remote: SocketAddr,
     pub(in crate::transport) quinn: quinn::Connection,
+    /// That of its tasks.
+    pub(in crate::transport) runtime: tokio::runtime::Id,
     pub(super) queues: [Queue; LANES],
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) frame_bytes_max: usize,
-    pub(in crate::transport) budget: OnceCell<InboundBudget>,
+    pub(in crate::transport) is_node: AtomicBool,
     /// True once `drain` was called.
     pub(super) draining: watch::Sender<bool>,
     /// Writers that have not ended.

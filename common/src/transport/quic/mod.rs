@@ -19,14 +19,15 @@ pub(super) mod link;
 pub(super) mod socket;
 pub(super) mod tuning;
 
-use core::sync::atomic::{AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
@@ -91,13 +92,14 @@ impl Unstarted {
             id: context.next_id(),
             remote: quinn.remote_address(),
             quinn,
+            runtime: Handle::current().id(),
             queues: core::array::from_fn(|_| Queue {
                 frames: senders.next().expect("one channel per lane"),
                 bytes: AtomicUsize::new(0),
             }),
             queue_bytes_max: AtomicUsize::new(context.options.queue_bytes_max),
             frame_bytes_max: context.options.frame_bytes_max,
-            budget: OnceCell::new(),
+            is_node: AtomicBool::new(false),
             draining: watch::Sender::new(false),
             writers: watch::Sender::new(LANES),
             local_reason: Mutex::new(None),
@@ -231,7 +233,8 @@ async fn read_lane(lane: Lane, mut stream: RecvStream, shared: Arc<Shared>, cont
         // What came before a bad length is good.
         if !frames.is_empty() {
             shared.counters.count_received(&frames);
-            if !context.deliver(shared.id, lane, frames, shared.budget.get()).await {
+            let budget = context.budget(&shared.is_node, &shared.counters);
+            if !context.deliver(shared.id, lane, frames, budget).await {
                 return shared.close(CloseReason::Local, CloseCode::SHUTDOWN, "nobody receives");
             }
         }

@@ -1,22 +1,20 @@
 //! The send queue and the state that the handles and the task of a TCP connection share.
 
 use core::net::SocketAddr;
-use core::sync::atomic::{AtomicUsize, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use core::time::Duration;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::chunk::Control;
 use super::queue::{PushError, SendQueue, State};
 use crate::Payload;
 use crate::transport::stats::Counters;
-use crate::transport::{
-    CloseCode, CloseReason, ConnectionId, Drained, InboundBudget, LANES, Lane, SendError,
-};
+use crate::transport::{CloseCode, CloseReason, ConnectionId, Drained, LANES, Lane, SendError};
 use crate::wire::{self, Envelope, Frame};
 
 /// From this size on, a buffer of small frames takes no more.
@@ -32,7 +30,7 @@ pub(in crate::transport) struct Link {
     pub(in crate::transport) rtt: Duration,
     pub(in crate::transport) segment_bytes: u16,
     pub(in crate::transport) frame_bytes_max: usize,
-    pub(in crate::transport) budget: OnceCell<InboundBudget>,
+    pub(in crate::transport) is_node: AtomicBool,
     pub(in crate::transport) queue_bytes_max: AtomicUsize,
     pub(in crate::transport) counters: Counters,
     pub(super) queue: SendQueue<Queued, Ending, LANES>,

@@ -10,7 +10,7 @@
 //! The accepting side's open chunk proves that it has accepted the client's certificate.
 
 use core::net::SocketAddr;
-use core::sync::atomic::AtomicUsize;
+use core::sync::atomic::{AtomicBool, AtomicUsize};
 use core::time::Duration;
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
@@ -29,10 +29,10 @@ use super::chunk::{Control, HEADER_BYTES};
 use super::link::Link;
 use super::queue::SendQueue;
 use super::task::{Registration, Task};
+use crate::transport::admission::Admitted;
 use crate::transport::context::Context;
 use crate::transport::event::Event;
 use crate::transport::settings::Accepting;
-use crate::transport::threads::Slot;
 
 /// Connections that the kernel has completed and the endpoint has not accepted yet.
 const BACKLOG: u32 = 4096;
@@ -101,7 +101,7 @@ impl Unstarted {
             segment_bytes: opened.segment_bytes,
             frame_bytes_max: options.frame_bytes_max,
             queue_bytes_max: AtomicUsize::new(options.queue_bytes_max),
-            budget: OnceCell::new(),
+            is_node: AtomicBool::new(false),
             counters: Counters::default(),
             queue: SendQueue::new(options.queue_frames_max),
             joined_bytes: Default::default(),
@@ -119,17 +119,11 @@ impl Unstarted {
         Connection::tcp(Arc::clone(&self.registration.link))
     }
 
-    pub(in crate::transport) fn start(mut self) {
+    pub(in crate::transport) fn start(self, has_node_address: bool) {
         let Opened { stream, tls, idle, .. } = self.opened;
         let placement = self.registration.context.placement();
-        let (thread, slot) = placement.first_of_tcp();
-        let mut local_slot = None;
-        match slot {
-            Some(Slot::UntilBusy(slot)) => local_slot = Some(slot),
-            Some(Slot::Fixed(slot)) => self.registration._slots.push(slot),
-            None => {}
-        }
-        Task::new(self.registration, local_slot, idle).spawn(thread, Ok(stream), tls);
+        let (thread, place) = placement.first_of_tcp(has_node_address);
+        Task::new(self.registration, place, idle).spawn(thread, Ok(stream), tls);
     }
 }
 
@@ -161,13 +155,16 @@ pub(in crate::transport) async fn accept(
             sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let slots = [&sockets, &context.slots].map(|free| Arc::clone(free).try_acquire_owned());
-        let ([Ok(socket_slot), Ok(slot)], Ok(stream)) = (slots, stream.into_std()) else {
+        let local = stream.local_addr().ok();
+        let admitted = local.and_then(|at| context.admission.admit_tcp(remote, at.ip(), &sockets));
+        let (Some(Admitted { slots, handshakes, has_node_address }), Ok(stream)) =
+            (admitted, stream.into_std())
+        else {
             continue;
         };
         let acceptor = TlsAcceptor::from(Arc::clone(&accepting.borrow().tcp));
-        let admit = admit(stream, remote, acceptor, Arc::clone(&context), vec![socket_slot, slot]);
-        context.handshakes.start(context.placement().handshake(number), admit);
+        let admit = admit(stream, remote, acceptor, Arc::clone(&context), slots, has_node_address);
+        handshakes.start(context.placement().handshake(number, has_node_address), admit);
     }
 }
 
@@ -178,13 +175,14 @@ async fn admit(
     acceptor: TlsAcceptor,
     context: Arc<Context>,
     slots: Vec<OwnedSemaphorePermit>,
+    has_node_address: bool,
 ) {
     let opening = timeout(context.options.attempt_deadline, respond(stream, acceptor, &context));
     match opening.await.unwrap_or_else(|_| Err(CloseReason::protocol("the handshake timed out"))) {
         Ok(opened) => {
             let unstarted = Unstarted::new(&context, opened, slots);
             if context.events.send(Event::Opened(unstarted.connection())).await.is_ok() {
-                unstarted.start();
+                unstarted.start(has_node_address);
             }
         }
         // A load balancer's health check, or a client that has reached another address first.

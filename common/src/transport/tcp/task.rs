@@ -34,7 +34,7 @@ use super::queue::State;
 use super::socket::TlsSocket;
 use crate::transport::event::Event;
 use crate::transport::relay::{self, Relay};
-use crate::transport::threads::Thread;
+use crate::transport::threads::{Place, Thread};
 
 /// Bytes read before other tasks get their turn.
 const TURN_READ_BYTES: usize = 256 << 10;
@@ -44,8 +44,7 @@ const KEEP_ALIVES_PER_IDLE: u32 = 4;
 /// A connection apart from its socket.
 pub(super) struct Task {
     registration: Registration,
-    /// Held while the connection runs on the endpoint's thread and could move.
-    local_slot: Option<OwnedSemaphorePermit>,
+    place: Place,
     /// Frames taken from the queue, and the pieces of those that are being sent.
     frames: [VecDeque<Queued>; LANES],
     pieces: [VecDeque<Bytes>; LANES],
@@ -68,16 +67,12 @@ enum Turn {
 }
 
 impl Task {
-    pub(super) fn new(
-        registration: Registration,
-        local_slot: Option<OwnedSemaphorePermit>,
-        idle: Duration,
-    ) -> Self {
+    pub(super) fn new(registration: Registration, place: Place, idle: Duration) -> Self {
         let context = &registration.context;
         Self {
             decoder: Decoder::new(context.options.frame_bytes_max, &context.buffers),
             registration,
-            local_slot,
+            place,
             frames: Default::default(),
             pieces: Default::default(),
             body: Vec::new(),
@@ -117,9 +112,11 @@ impl Task {
         let on_push = relay::waker(relay).await;
         let (ending, drained) = loop {
             match poll_fn(|cx| self.poll_turn(cx, &on_push, &mut socket, timer.as_mut())).await {
-                Turn::Bulk if self.local_slot.take().is_some() => {
-                    let thread = self.registration.context.placement().busy().clone();
-                    return self.spawn(&thread, socket.stream.into_std(), socket.tls);
+                Turn::Bulk if self.should_move(true) => {
+                    let placement = self.registration.context.placement();
+                    let (thread, place) = placement.next_of_tcp(self.is_node());
+                    self.place = place;
+                    return self.spawn(thread, socket.stream.into_std(), socket.tls);
                 }
                 Turn::Bulk => yield_now().await,
                 Turn::Drained(ending) => break (ending, Drained::Whole),
@@ -152,13 +149,29 @@ impl Task {
         if self.is_peer_silent(cx, socket, timer) {
             return Poll::Ready(Turn::Ended(Ending::silent(CloseReason::IdleTimeout)));
         }
-        let should_move = self.local_slot.is_some()
-            && self.registration.context.tcp.is_busy.load(Ordering::Relaxed);
-        if has_input || (has_output && has_room) || should_move {
+        let is_busy = self.registration.context.tcp.is_busy.load(Ordering::Relaxed);
+        if has_input || (has_output && has_room) || self.should_move(is_busy) {
             Poll::Ready(Turn::Bulk)
         } else {
             Poll::Pending
         }
+    }
+
+    fn should_move(&self, is_busy: bool) -> bool {
+        match self.place {
+            Place::UntilBusy { .. } => is_busy,
+            Place::WithClients => self.is_node(),
+            // Only a client sends more than its hello before it is marked.
+            Place::WithNodes => {
+                let frame_count = &self.registration.link.counters.frames_received;
+                frame_count.load(Ordering::Relaxed) > 1 && !self.is_node()
+            }
+            Place::Fixed { .. } => false,
+        }
+    }
+
+    fn is_node(&self) -> bool {
+        self.registration.link.is_node.load(Ordering::Relaxed)
     }
 
     fn has_output(&self) -> bool {
@@ -254,11 +267,11 @@ impl Task {
             let frames = core::mem::take(&mut self.decoder.frames[lane.index()]);
             let Registration { link, context, .. } = &self.registration;
             link.counters.count_received(&frames);
-            if let Err(frames) = context.try_deliver(link.id, lane, frames, link.budget.get()) {
-                let (link, context) = (Arc::clone(link), Arc::clone(context));
-                self.delivery = Some(Box::pin(async move {
-                    context.deliver(link.id, lane, frames, link.budget.get()).await
-                }));
+            let budget = context.budget(&link.is_node, &link.counters);
+            if let Err(frames) = context.try_deliver(link.id, lane, frames, budget) {
+                let (id, context, budget) = (link.id, Arc::clone(context), budget.clone());
+                self.delivery =
+                    Some(Box::pin(async move { context.deliver(id, lane, frames, &budget).await }));
             }
         }
     }

@@ -30,6 +30,17 @@ fn listening_with(tls: &ServerTls, options: &Options) -> Side {
     sides.take(100).find(|side| side.endpoint.listen_tcp(usize::MAX).is_ok()).unwrap()
 }
 
+/// A server that sees its peers come from another host, 127.0.0.1.
+fn listening_elsewhere(certificates: &Certificates, options: &Options, sockets_max: usize) -> Side {
+    let sides = core::iter::repeat_with(|| {
+        let (any_port, tls) = ("127.0.0.2:0".parse().unwrap(), certificates.server());
+        let (endpoint, events) =
+            QuicEndpoint::server(any_port, &tls, None, options.clone()).unwrap();
+        Side { endpoint, events }
+    });
+    sides.take(100).find(|side| side.endpoint.listen_tcp(sockets_max).is_ok()).unwrap()
+}
+
 /// A listening server, and a client.
 fn pair(server: &Options, client: Options) -> (Certificates, Side, Side) {
     let certificates = Certificates::new();
@@ -150,10 +161,12 @@ async fn only_a_crowd_of_clients_overflows_to_another_thread() {
     /// Whether a new connection's frames arrive on another thread.
     async fn overflows(client: &mut Side, over: Transport, server: &mut Side) -> bool {
         let connection = dial(client, over, server.address()).await.unwrap();
-        server.opened().await;
+        let accepted = server.opened().await;
         connection.try_send(Lane::Commit, frame(300 << 10, 0)).unwrap();
         let Event::Frames(mut inbound) = server.next().await else { panic!("no frame") };
-        inbound.take_inspected::<()>().is_some()
+        let overflows = inbound.take_inspected::<()>().is_some();
+        assert_eq!(accepted.is_bound_to_other_thread(), overflows && over == Transport::Quic);
+        overflows
     }
 
     let certificates = Certificates::new();
@@ -513,22 +526,85 @@ async fn messages_in_one_buffer_meet_each_limit_and_a_refused_one_leaves_nothing
 }
 
 #[tokio::test]
-async fn a_full_budget_stops_its_own_connections_alone() {
+async fn a_full_budget_of_clients_stops_neither_a_node_nor_its_hello() {
     let (_certificates, mut server, mut client) = pair(&patient(), patient());
+    server.endpoint.limit_clients(1000, 1000);
     for over in [Transport::Tcp, Transport::Quic] {
         let limited = dial(&mut client, over, server.address()).await.unwrap();
-        server.opened().await.use_budget(&InboundBudget::new(1000, 1000));
-        let other = dial(&mut client, over, server.address()).await.unwrap();
         server.opened().await;
-
-        limited.try_send(Lane::Commit, frame(64, 1)).unwrap();
+        // Too long for a hello.
+        limited.try_send(Lane::Commit, frame(5000, 1)).unwrap();
         let held = server.next().await;
         limited.try_send(Lane::Commit, frame(64, 2)).unwrap();
+
+        let node = dial(&mut client, over, server.address()).await.unwrap();
+        let accepted = server.opened().await;
         for number in 3..100 {
-            other.try_send(Lane::Commit, frame(64, number)).unwrap();
+            node.try_send(Lane::Commit, frame(64, number)).unwrap();
             assert_eq!(server.frames(Lane::Commit, 1).await, [frame(64, number)]);
+            server.endpoint.treat_as_node(&accepted);
         }
         drop(held);
         assert_eq!(server.frames(Lane::Commit, 1).await, [frame(64, 2)]);
+    }
+}
+
+#[tokio::test]
+async fn links_of_nodes_and_connections_of_clients_move_apart() {
+    /// The network thread that receives a frame after the server has sent one.
+    async fn thread_of(
+        (dialed, accepted): &(Connection, Connection),
+        client: &mut Side,
+        server: &mut Side,
+    ) -> Option<String> {
+        accepted.try_send(Lane::Control, frame(64, 0)).unwrap();
+        client.frames(Lane::Control, 1).await;
+        dialed.try_send(Lane::Control, frame(64, 0)).unwrap();
+        let Event::Frames(mut inbound) = server.next().await else { panic!("no frame") };
+        inbound.take_inspected()
+    }
+
+    for (threads, local_count, of_nodes) in [
+        (NetworkThreads::start(1), LOCAL_CONNECTIONS_MAX, Some("network-nodes")),
+        (NetworkThreads::overflow(), FIXED_CONNECTIONS_MAX, None),
+    ] {
+        let (certificates, threads) = (Certificates::new(), threads.unwrap());
+        let server = &mut listening_elsewhere(&certificates, &patient(), usize::MAX);
+        let client = &mut Side::client(&certificates, patient());
+        server.endpoint.use_threads(&threads);
+        server
+            .endpoint
+            .inspect_on_threads(|_, _| std::thread::current().name().unwrap().to_owned());
+        for _ in 0..local_count {
+            let local = connect(client, server).await;
+            assert_eq!(thread_of(&local, client, server).await, None);
+        }
+        let link = connect(client, server).await;
+        assert_eq!(thread_of(&link, client, server).await.unwrap(), "network-0");
+        server.endpoint.treat_as_node(&link.1);
+        // It can end before the move.
+        thread_of(&link, client, server).await;
+        assert_eq!(thread_of(&link, client, server).await.as_deref(), of_nodes);
+
+        let from_its_host = connect(client, server).await;
+        assert_eq!(thread_of(&from_its_host, client, server).await.as_deref(), of_nodes);
+        thread_of(&from_its_host, client, server).await;
+        assert_eq!(thread_of(&from_its_host, client, server).await.unwrap(), "network-0");
+    }
+}
+
+#[tokio::test]
+async fn a_full_endpoint_takes_a_nodes_next_connection() {
+    let limits = [(Transport::Tcp, 1, 9), (Transport::Tcp, 9, 1), (Transport::Quic, 1, 9)];
+    for (over, connections_max, sockets_max) in limits {
+        let (certificates, options) =
+            (Certificates::new(), Options { connections_max, ..patient() });
+        let mut server = listening_elsewhere(&certificates, &options, sockets_max);
+        let mut node = Side::client(&certificates, patient());
+        dial(&mut node, over, server.address()).await.unwrap();
+        let first = server.opened().await;
+        dial(&mut node, over, server.address()).await.unwrap_err();
+        server.endpoint.treat_as_node(&first);
+        dial(&mut node, over, server.address()).await.unwrap();
     }
 }

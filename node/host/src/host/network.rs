@@ -5,9 +5,7 @@ use std::num::NonZero;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use common::transport::{
-    self, BindError, Event, InboundBudget, NetworkThreads, QuicEndpoint, Transport,
-};
+use common::transport::{self, BindError, Event, NetworkThreads, QuicEndpoint, Transport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use status::Status;
 use tokio::sync::mpsc;
@@ -106,8 +104,6 @@ impl NetworkOptions {
 pub(super) struct Network {
     endpoint: QuicEndpoint,
     pub(super) events: mpsc::Receiver<Event>,
-    /// For the received frames of clients. Nodes have the endpoint's own budget.
-    pub(super) client_budget: InboundBudget,
     threads: NetworkThreads,
     options: NetworkOptions,
     /// The node's address in its cluster's configuration.
@@ -122,19 +118,20 @@ impl Network {
             transport::Options { connections_max: options.connections_max, ..Default::default() };
         limits.inbound_bytes_max = config.knobs.memory.share(limits.inbound_bytes_max);
         let client_bytes_max = limits.inbound_bytes_max / 2;
-        let client_budget = InboundBudget::new(client_bytes_max, CLIENT_BATCH_BYTES_MIN);
-        // Room for all that the clients can cause, so that a node's frames find room too.
+        // Room for all that the clients can cause, so that a node's frames find room too. Each connection
+        // also opens, says hello and closes.
         limits.events_max +=
-            client_bytes_max / CLIENT_BATCH_BYTES_MIN + 2 * options.connections_max;
+            client_bytes_max / CLIENT_BATCH_BYTES_MIN + 3 * options.connections_max;
         if place.is_some() {
             limits.attempt_deadline = NODE_DIAL_DEADLINE;
         }
         let dialing = tls.dialing.as_ref();
         let bind = || QuicEndpoint::server(config.listen, &tls.accepting, dialing, limits.clone());
         let (endpoint, events) = options.bind(config.listen, bind)?;
+        endpoint.limit_clients(client_bytes_max, CLIENT_BATCH_BYTES_MIN);
         let threads = options.start_threads(&endpoint).context("network threads")?;
         let advertised = place.and_then(|place| Some(place.known(place.node)?.address.clone()));
-        Ok(Self { endpoint, events, client_budget, threads, options, advertised })
+        Ok(Self { endpoint, events, threads, options, advertised })
     }
 
     pub(super) const fn endpoint(&self) -> &QuicEndpoint {

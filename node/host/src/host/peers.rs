@@ -91,6 +91,10 @@ impl Known {
         self.peer.is_some() && self.is_client
     }
 
+    fn queued_response_bytes(&self) -> usize {
+        if self.is_client { self.connection.queued_bytes(Lane::Pull) } else { 0 }
+    }
+
     /// Whether this is pushed a second time while the first may still wait in the queue. Only for peers that
     /// answer no probes: the proxy resends to them blindly, which would make a slow link slower.
     fn is_pushed_in_vain(&mut self, envelope: &Envelope) -> bool {
@@ -121,6 +125,8 @@ pub(super) struct Peers {
     last_protocols: BTreeMap<NodeId, u16>,
     /// Throttled responses, by when they are due.
     delayed: BTreeMap<(Instant, ConnectionId, Role, RequestId), Envelope>,
+    /// Includes every client for which records or rows are queued.
+    receivers: BTreeSet<ConnectionId>,
     response_bytes_max: usize,
     answers_refused: u64,
     client_count: usize,
@@ -149,6 +155,7 @@ impl Peers {
             by_peer: BTreeMap::new(),
             last_protocols: BTreeMap::new(),
             delayed: BTreeMap::new(),
+            receivers: BTreeSet::new(),
             response_bytes_max: memory.share(ANSWERS_BYTES_MAX),
             answers_refused: 0,
             client_count: 0,
@@ -159,17 +166,12 @@ impl Peers {
         }
     }
 
-    /// Bytes of answers to pulls that wait to be sent to clients.
-    fn answer_bytes(&self) -> usize {
-        let clients = self.connections.values().filter(|known| known.is_client);
-        clients.map(|known| known.connection.queued_bytes(Lane::Pull)).sum()
-    }
-
     pub(super) fn report(&self, status: &mut Status) {
         status.connections = self.by_peer.len();
         status.network.tcp_connections = self.count_over(Transport::Tcp);
         status.network.quic_connections = self.count_over(Transport::Quic);
-        status.answers_waiting_bytes = self.answer_bytes();
+        status.answers_waiting_bytes =
+            self.connections.values().map(Known::queued_response_bytes).sum();
         status.counters.answers_refused = self.answers_refused;
     }
 
@@ -360,6 +362,7 @@ impl Peers {
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<(Known, Option<Peer>)> {
         let known = self.connections.remove(&id)?;
         self.nameless.remove(&id);
+        self.receivers.remove(&id);
         self.client_count -= usize::from(known.is_named_client());
         if let Some(waiting) = &mut self.waiting_hellos {
             waiting.remove(&id);
@@ -479,13 +482,20 @@ impl Peers {
 
     /// Queues a response with records or rows for a client.
     fn send_if_room(
-        &self,
+        &mut self,
         connection: &Connection,
         envelope: &Envelope,
         bytes: usize,
     ) -> Result<(), String> {
-        let is_small = bytes <= SMALL_ANSWER_BYTES;
-        let waiting = if is_small { 0 } else { self.answer_bytes() };
+        let mut waiting = 0;
+        if bytes > SMALL_ANSWER_BYTES {
+            self.receivers.retain(|id| {
+                let queued = self.connections[id].queued_response_bytes();
+                waiting += queued;
+                queued > 0
+            });
+        }
+        self.receivers.insert(connection.id());
         let has_more = connection.queued_bytes(Lane::Pull) > 0;
         let share = if has_more { self.response_bytes_max / 2 } else { self.response_bytes_max };
         if waiting > 0 && waiting + bytes > share {

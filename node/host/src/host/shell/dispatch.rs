@@ -1,7 +1,5 @@
 //! Passes the network's events on: hellos to the peers, and other messages to a service or the node.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use common::internal::{Feature, FeatureLevel};
 use common::message::{CommitKind, CommitRequest, Hello, Refused};
@@ -10,7 +8,7 @@ use common::wire::{self, Envelope, WireError};
 use common::{Code, Epoch, IdScope, Message, Refusal, RequestId, Role};
 use node::internal::{Input, request_to_prepare};
 
-use super::{PHASE_MAX, Shell, released_readers};
+use super::{Phase, Shell, released_readers};
 use crate::access::Principal;
 use crate::host::client_queue::{ClientEvent, Received};
 use crate::host::decoder::{Checks, Decoded, Request};
@@ -30,10 +28,10 @@ impl Shell {
     /// Handles the events of nodes and of new connections, and then those of clients.
     pub(super) fn take_events(&mut self) {
         if !self.network.events.is_empty() {
-            let end = Instant::now() + PHASE_MAX;
+            let phase = Phase::begin();
             while let Ok(event) = self.network.events.try_recv() {
                 self.handle_event(event);
-                if Instant::now() >= end {
+                if phase.is_over() {
                     break;
                 }
             }
@@ -44,14 +42,24 @@ impl Shell {
     }
 
     fn take_client_events(&mut self) {
-        let (end, mut event_count) = (Instant::now() + PHASE_MAX, CLIENT_EVENTS_PER_TURN);
+        let phase = Phase::begin();
         self.machine.freeze_clocks();
-        while let Some(event) = self.client_queue.pop(&mut event_count) {
-            match event {
-                ClientEvent::Frames((id, frame, decoded)) => self.handle_frame(id, &frame, decoded),
-                ClientEvent::Closed(id, reason) => self.handle_closed(id, &reason),
+        for _ in 0..CLIENT_EVENTS_PER_TURN {
+            match self.client_queue.pop_front() {
+                Some(ClientEvent::Frames(mut received)) => {
+                    while let Some((id, frame, decoded)) = received.next() {
+                        self.handle_frame(id, &frame, decoded);
+                        // A small request can take long, so the clock is read after each.
+                        if received.has_frames() && phase.is_over() {
+                            self.client_queue.push_front(ClientEvent::Frames(received));
+                            break;
+                        }
+                    }
+                }
+                Some(ClientEvent::Closed(id, reason)) => self.handle_closed(id, &reason),
+                None => {}
             }
-            if Instant::now() >= end {
+            if self.client_queue.is_empty() || phase.is_over() {
                 break;
             }
         }
@@ -65,10 +73,10 @@ impl Shell {
                 self.peers.insert(Known::new(connection, self.credentials.revocation()));
             }
             Event::Frames(inbound) if self.peers.is_client(inbound.connection) => {
-                self.client_queue.push(ClientEvent::Frames(Received::new(inbound)));
+                self.client_queue.push_back(ClientEvent::Frames(Received::new(inbound)));
             }
             Event::Closed { connection, reason } if self.peers.is_client(connection) => {
-                self.client_queue.push(ClientEvent::Closed(connection, reason));
+                self.client_queue.push_back(ClientEvent::Closed(connection, reason));
             }
             Event::Frames(inbound) => {
                 let mut received = Received::new(inbound);
@@ -81,7 +89,9 @@ impl Shell {
                 }
                 self.machine.resume_clocks();
                 // What has followed a client's hello.
-                self.client_queue.push(ClientEvent::Frames(received));
+                if received.has_frames() {
+                    self.client_queue.push_back(ClientEvent::Frames(received));
+                }
             }
             Event::Closed { connection, reason } => self.handle_closed(connection, &reason),
             Event::Refused { remote, reason } => {
@@ -356,7 +366,6 @@ impl Shell {
         // First, so that a client's earlier connection does not count against its limits.
         self.end_lives_before(hello.peer);
         let Some(known) = self.peers.admit_client(id, hello, protocol) else { return };
-        known.connection.use_budget(&self.network.client_budget);
         if let Some(caller) = &known.caller {
             self.decoder.add_caller(id, caller.principal.clone());
         }

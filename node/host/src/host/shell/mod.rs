@@ -60,8 +60,7 @@ use super::timers::Timers;
 use super::watch::Watches;
 use crate::register::corruption;
 
-/// How long the loop goes on receiving packets, or handling the messages of nodes or of clients, before the
-/// others and the timers get their turn.
+/// How long a [`Phase`] goes on before the others and the timers get their turn.
 const PHASE_MAX: Duration = Duration::from_millis(2);
 /// Timers that one turn fires before events get theirs.
 const TIMERS_PER_TURN: usize = 256;
@@ -118,6 +117,9 @@ enum Woken {
     Worker(Done),
     Network(Event),
 }
+
+/// A part of a turn: receiving packets, or handling the messages of nodes or of clients.
+struct Phase(Instant);
 
 impl Shell {
     /// Runs until the node halts. `stop` asks for a graceful end, and `serving` is called when the first
@@ -306,8 +308,8 @@ impl Shell {
         }
         // Heartbeats share the socket with the clients, so no queue may form there.
         if self.network.endpoint().has_unread_packets() {
-            let end = Instant::now() + PHASE_MAX;
-            while self.network.endpoint().has_unread_packets() && Instant::now() < end {
+            let phase = Phase::begin();
+            while self.network.endpoint().has_unread_packets() && !phase.is_over() {
                 run_ready_tasks().await;
             }
         }
@@ -541,6 +543,16 @@ impl Shell {
             Action::Store(copy) => self.store_register_copy(*copy),
             Action::Mark(mark) => tracing::trace!(mark = mark.name()),
         }
+    }
+}
+
+impl Phase {
+    fn begin() -> Self {
+        Self(Instant::now() + PHASE_MAX)
+    }
+
+    fn is_over(&self) -> bool {
+        Instant::now() >= self.0
     }
 }
 

@@ -92,6 +92,8 @@ impl Shell {
         let me = self.peers.me.endpoint(Role::Node);
         let to = crate::host::peers::nobody().endpoint(Role::Node);
         let message = mesh.hello(node).into();
+        // The peer's frames can follow at once.
+        self.network.endpoint().treat_as_node(connection);
         send_on(connection, &Envelope { from: me, to, epoch: Epoch::ZERO, message });
     }
 
@@ -151,6 +153,11 @@ impl Shell {
         self.dial_due_watches(Instant::now());
         for frame in held {
             self.handle_frame(id, &frame, None);
+        }
+        // It came from an unknown address, and was taken for a client's. The next one is not.
+        if connection.is_bound_to_other_thread() {
+            connection
+                .close(CloseCode::REPLACED, "connect again, for a link apart from the clients");
         }
     }
 
