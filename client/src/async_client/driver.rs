@@ -55,8 +55,6 @@ struct Driver {
     is_closing: bool,
     /// Since when the certificate is refused while no node is connected, and the tokens of those dials.
     refusals: Option<(Instant, BTreeSet<u64>)>,
-    /// Whether to dial the addresses that views list.
-    discovers: bool,
 }
 
 fn entropy() -> u64 {
@@ -102,7 +100,6 @@ async fn run(
         first: Some(first),
         is_closing: false,
         refusals: None,
-        discovers: options.discover,
     };
     if !options.discover {
         driver.session.use_fixed_addresses();
@@ -289,7 +286,7 @@ impl Driver {
         let (since, tokens) = self.refusals.get_or_insert((now, BTreeSet::new()));
         tokens.insert(token);
         // One node may have an outdated CA file while the others are unreachable.
-        let view = self.session.view().filter(|_| self.discovers);
+        let view = self.session.view().filter(|_| !self.session.has_fixed_addresses());
         if 2 * tokens.len() > view.map_or(0, |view| view.log_servers.len())
             && now >= *since + REFUSAL_GRACE
         {
@@ -305,7 +302,7 @@ impl Driver {
         let common::wire::Envelope { from, epoch, message, .. } = envelope;
         let is_view = matches!(message, Message::ClusterView(_));
         if let Message::ClusterView(view) = &message
-            && self.discovers
+            && !self.session.has_fixed_addresses()
         {
             self.links.learn(&view.addresses, Instant::now());
         }

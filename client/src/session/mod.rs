@@ -322,6 +322,11 @@ impl Session {
         self.cluster.has_fixed_addresses = true;
     }
 
+    #[cfg(feature = "face")]
+    pub(crate) const fn has_fixed_addresses(&self) -> bool {
+        self.cluster.has_fixed_addresses
+    }
+
     /// The node that should compact a table.
     pub(crate) fn first_table_server(&self, table: StreamId) -> Option<NodeId> {
         let is_shared = self.cluster.feature_level().has(Feature::TableServers);
