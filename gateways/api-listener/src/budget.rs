@@ -83,8 +83,13 @@ impl Budget {
         if self.0.used[0].load(Relaxed) < node_bytes_max {
             return Ok(());
         }
-        self.0.shortage.report();
+        self.report_shortage();
         Err(overloaded(node_bytes_max))
+    }
+
+    /// Closes the connections whose responses have stalled.
+    pub(super) fn report_shortage(&self) {
+        self.0.shortage.report();
     }
 
     /// Returns when the connection must close.

@@ -283,6 +283,13 @@ impl Connection {
             opened = open => opened?,
             error = &mut end => return Err(error),
         };
+        // The database counts large versions too, and stalled consumers hold theirs.
+        let budget = self.pull_budget.clone();
+        let responses = responses.inspect_err(move |error| {
+            if error.code() == Code::Overloaded {
+                budget.report_shortage();
+            }
+        });
         let responses = responses.and_then(move |message| {
             let held = held.clone();
             async move {

@@ -17,7 +17,8 @@ fn stalled_consumers_give_their_memory_to_one_that_reads() {
         assert!(lines.any(|line| line["more"] == true));
         lines
     };
-    let _stalled = [stall(), stall(), stall()];
+    // They leave less than one more version.
+    let _stalled = [stall(), stall()];
     wait_until(|| {
         let lines = pull(&node, json!({"streams": ["s"]}));
         lines.iter().flat_map(|line| line["records"].as_array()).flatten().count() == 240
