@@ -42,9 +42,11 @@ const BLOCK_CACHE_BYTES: usize = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
 /// With less free space beyond the log's reserve, merges wait until writes need them.
 const MERGE_FREE_BYTES_MIN: u64 = 512 << 20;
-/// The first level is merged at so many runs, and writes wait beyond the maximum.
+/// The first level is merged at so many runs. They gather while a merge of deeper levels runs, so the table's
+/// writers are throttled beyond the second count. Writes wait beyond the maximum, and so do reads of them.
 const FIRST_LEVEL_RUNS: u8 = 8;
-const FIRST_LEVEL_RUNS_MAX: usize = 24;
+const FIRST_LEVEL_RUNS_UNTHROTTLED: usize = 24;
+const FIRST_LEVEL_RUNS_MAX: usize = 64;
 /// The tree's file with the number and checksum of its manifest.
 const CURRENT_FILE: &str = "current";
 /// Enough for a data file's table of contents and its trailer.
@@ -86,6 +88,21 @@ impl DiskStore {
             cache: Cache::with_capacity_bytes(memory.share(BLOCK_CACHE_BYTES) as u64).into(),
             files: DescriptorTable::new(OPEN_FILES_MAX).into(),
         }
+    }
+
+    fn open_engine(&self, table: StreamId) -> Result<DiskEngine, Error> {
+        let sequence = SequenceNumberCounter::default();
+        Ok(DiskEngine {
+            store: self.clone(),
+            table,
+            tree: Some(self.open_tree(table, &sequence)?),
+            sequence,
+            flushing: Job::default(),
+            writes: Arc::default(),
+            compacting: Job::default(),
+            may_need_compaction: true,
+            empty_ranges: RefCell::default(),
+        })
     }
 
     fn open_tree(
@@ -146,18 +163,7 @@ impl Store for DiskStore {
     }
 
     fn open(&self, table: StreamId) -> Result<Box<dyn Engine>, Error> {
-        let sequence = SequenceNumberCounter::default();
-        Ok(Box::new(DiskEngine {
-            store: self.clone(),
-            table,
-            tree: Some(self.open_tree(table, &sequence)?),
-            sequence,
-            flushing: Job::default(),
-            writes: Arc::default(),
-            compacting: Job::default(),
-            may_need_compaction: true,
-            empty_ranges: RefCell::default(),
-        }))
+        Ok(Box::new(self.open_engine(table)?))
     }
 
     fn check_space(&self) -> Result<(), Error> {
@@ -267,7 +273,7 @@ impl Engine for DiskEngine {
         }
         if self.compacting.0.is_none()
             && std::mem::take(&mut self.may_need_compaction)
-            && (self.tree().l0_run_count() >= FIRST_LEVEL_RUNS_MAX
+            && (self.tree().l0_run_count() >= FIRST_LEVEL_RUNS_UNTHROTTLED
                 || self.store.free_bytes()? >= MERGE_FREE_BYTES_MIN)
         {
             self.compacting = Job::start(self.tree(), |tree| {
@@ -280,6 +286,11 @@ impl Engine for DiskEngine {
             })?;
         }
         Ok(self.flushing.0.is_none() && self.tree().l0_run_count() <= FIRST_LEVEL_RUNS_MAX)
+    }
+
+    fn excess_run_count(&self) -> usize {
+        let run_count = self.tree.as_ref().map_or(0, AbstractTree::l0_run_count);
+        run_count.saturating_sub(FIRST_LEVEL_RUNS_UNTHROTTLED)
     }
 }
 
@@ -382,6 +393,23 @@ mod tests {
             put(&mut *engine, format!("k{number}"));
             assert_eq!(engine.get(b"k"), Ok(Some(number.to_string().into())));
         }
+    }
+
+    #[test]
+    fn writes_go_on_during_a_long_merge_and_count_as_excess() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED);
+        let mut engine = store.open_engine(TABLE).unwrap();
+        let (end_merge, ended) = std::sync::mpsc::channel::<()>();
+        engine.compacting = Job::start(engine.tree(), move |_| Ok(ended.recv().is_ok())).unwrap();
+        (0..FIRST_LEVEL_RUNS_MAX).for_each(|number| put(&mut engine, format!("k{number}")));
+        let excess = engine.excess_run_count();
+        drop(end_merge);
+        assert_eq!(excess, FIRST_LEVEL_RUNS_MAX - FIRST_LEVEL_RUNS_UNTHROTTLED);
+        while engine.excess_run_count() > 0 {
+            engine.poll().unwrap();
+        }
+        assert_eq!(engine.get(b"k"), Ok(Some((FIRST_LEVEL_RUNS_MAX - 1).to_string().into())));
     }
 
     #[test]

@@ -218,8 +218,17 @@ impl Follower<'_> {
     }
 
     async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
-        let store = || self.rows().store(arrived_before, self.shared.bytes_per_table());
-        wait_for_room(self.shared, store).await
+        wait_for_room(self.shared, || {
+            let has_room = self.rows().store(arrived_before, self.shared.bytes_per_table())?;
+            let has_excess = self.rows().excess_run_count() > 0;
+            let mut table = self.table.borrow_mut();
+            if !has_room {
+                table.set_backlog(true);
+            }
+            // No throttle slows a load, so it waits for the merges.
+            Ok(has_room && !(has_excess && table.is_loading()))
+        })
+        .await
     }
 
     /// Their files must not take the log's reserve.
@@ -256,7 +265,11 @@ impl SnapshotSink for Loader<'_> {
             run.records()
                 .try_for_each(|record| self.rows.apply(run, &record?.1, Duration::ZERO))?;
         }
-        wait_for_room(self.shared, || self.rows.store(None, self.shared.bytes_per_table())).await
+        wait_for_room(self.shared, || {
+            let has_room = self.rows.store(None, self.shared.bytes_per_table())?;
+            Ok(has_room && self.rows.excess_run_count() == 0)
+        })
+        .await
     }
 
     fn end(&mut self) {

@@ -1,7 +1,7 @@
 //! Measures how far a table's rows are behind its writers, and derives the rate that they may write at.
 //!
-//! The rate is what the follower has applied lately, and less the further it lags. Once it has caught up, the
-//! rate grows until it is forgotten.
+//! The rate is what the follower has applied lately, and less the further it or its merges lag. Once they
+//! have caught up, the rate grows until it is forgotten.
 
 use core::time::Duration;
 
@@ -10,6 +10,8 @@ use common::{StreamId, Version};
 /// A table that lags more is written more slowly than it is applied.
 const LAG_TARGET: Duration = Duration::from_secs(1);
 const SLOWDOWN_MAX: f64 = 10.0;
+/// So many excess runs halve the rate.
+const RUNS_PER_HALVING: usize = 4;
 /// So that a follower which is stuck does not stop the writers.
 const RATE_MIN: f64 = (1 << 20) as f64;
 const GROWTH_PER_SECOND: f64 = 0.2;
@@ -26,13 +28,16 @@ pub struct Lag {
 
 #[derive(Debug, Default)]
 pub(crate) struct LagMeter {
-    /// The last pull left records behind.
+    /// The last pull left records behind, or the engine has no room.
     pub(crate) has_backlog: bool,
+    pub(crate) excess_run_count: usize,
     /// Applied since the last sample.
     pub(crate) cost: u64,
     sampled_at: Duration,
     /// The last sample without a backlog, or else the first.
     backlog_since: Option<Duration>,
+    /// The first sample with excess runs.
+    excess_since: Option<Duration>,
     /// The smoothed cost that it applies in a second.
     capacity: f64,
     lagged_at: Option<Duration>,
@@ -54,19 +59,25 @@ impl LagMeter {
         // Versions advance by about one each microsecond, but jump in a recovery.
         let behind = Duration::from_micros(latest.0.saturating_sub(through.0)).min(now - since);
         let growth = 1.0 + GROWTH_PER_SECOND * seconds;
+        let has_excess = self.excess_run_count > 0;
+        self.excess_since = has_excess.then(|| self.excess_since.unwrap_or(now));
         // A stuck follower applies nothing, so its speed shows only before and afterwards.
         self.capacity = match (behind >= LAG_TARGET / 2, self.lagged_at) {
+            (false, _) if has_excess => applied.max(self.capacity),
             (false, None) => applied.max(self.capacity / growth),
             (true, None) => applied.max(self.capacity),
             (true, Some(_)) => (3.0 * self.capacity + applied) / 4.0,
             (false, Some(_)) => applied.max(self.capacity * growth),
         };
-        if behind >= LAG_TARGET / 2 {
+        if behind >= LAG_TARGET / 2 || has_excess {
             self.lagged_at = Some(now);
         }
         self.lagged_at.take_if(|at| now > *at + FORGOTTEN_AFTER);
         let slowdown = behind.div_duration_f64(LAG_TARGET).clamp(1.0, SLOWDOWN_MAX);
-        let rate_max = (self.capacity / slowdown).max(RATE_MIN) as u64;
+        let halvings = self.excess_run_count.div_ceil(RUNS_PER_HALVING).min(32);
+        let rate_max =
+            (self.capacity / slowdown.max((1_u64 << halvings) as f64)).max(RATE_MIN) as u64;
+        let behind = behind.max(now - self.excess_since.unwrap_or(now));
         self.lagged_at.map(|_| Lag { table, behind, rate_max })
     }
 }
@@ -99,4 +110,21 @@ fn a_follower_that_was_stuck_does_not_keep_the_lowest_rate() {
         }));
         assert_eq!(lags[2].map(|of| of.rate_max), Some(48_000_000), "{costs:?}");
     }
+}
+
+#[test]
+fn excess_runs_lower_the_rate_before_the_rows_lag() {
+    let mut meter = LagMeter::default();
+    let mut rate = 64_000_000;
+    let samples = [(1, 0), (2, 1), (3, 8), (4, 16), (5, 40), (6, 0)].map(|(second, excess)| {
+        meter.excess_run_count = excess;
+        meter.cost = rate;
+        let lag = meter.sample(StreamId(16), Duration::from_secs(second), Default::default())?;
+        rate = lag.rate_max;
+        Some((lag.behind.as_secs(), rate / 1_000_000))
+    });
+    assert_eq!(
+        samples,
+        [None, Some((0, 32)), Some((1, 16)), Some((2, 4)), Some((3, 1)), Some((0, 76))]
+    );
 }

@@ -204,6 +204,10 @@ impl VersionedRows {
         Ok(self.recent.bytes() <= kept_bytes * 5 / 2)
     }
 
+    pub(crate) fn excess_run_count(&self) -> usize {
+        self.engine.excess_run_count()
+    }
+
     fn state(&self) -> Write {
         let bytes = match self.open_version == Some(self.floor) {
             true => STATE_KEY.into(),

@@ -109,10 +109,8 @@ impl Shared {
                 false => Version::ZERO,
             };
             let (tables, now) = (self.tables.borrow(), self.db.clock().now());
-            let lags = tables.iter().filter_map(|(id, table)| {
-                let Table { lag, through, .. } = &mut *table.borrow_mut();
-                lag.sample(*id, now, (*through, latest))
-            });
+            let lags =
+                tables.iter().filter_map(|(id, of)| of.borrow_mut().sample_lag(*id, now, latest));
             (self.settings.report_lags)(lags.collect());
         }
     }

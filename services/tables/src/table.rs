@@ -9,7 +9,7 @@ use common::wire::FRAME_BYTES_MAX;
 use common::{Code, StreamId, Version};
 use futures_channel::{mpsc, oneshot};
 
-use crate::lag::LagMeter;
+use crate::lag::{Lag, LagMeter};
 use crate::rows::VersionedRows;
 
 /// A read that has waited this long is refused, and its client asks another node.
@@ -81,7 +81,23 @@ impl Table {
 
     /// A load is no backlog: its writers have not caused it, and another node may serve them meanwhile.
     pub(crate) fn set_backlog(&mut self, has_more: bool) {
-        self.lag.has_backlog = has_more && self.through >= self.loading_through;
+        self.lag.has_backlog = has_more && !self.is_loading();
+    }
+
+    /// `latest` is needed only with a backlog.
+    pub(crate) fn sample_lag(
+        &mut self,
+        id: StreamId,
+        now: Duration,
+        latest: Version,
+    ) -> Option<Lag> {
+        let rows = self.rows.as_ref().filter(|_| !self.is_loading());
+        self.lag.excess_run_count = rows.map_or(0, VersionedRows::excess_run_count);
+        self.lag.sample(id, now, (self.through, latest))
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.rows.is_none() || self.through < self.loading_through
     }
 
     /// The lowest version that a read waits for.
@@ -91,8 +107,7 @@ impl Table {
 
     fn answer_or_wait(&mut self, (read, reply, since): (ReadRows, Reply, Duration), now: Duration) {
         let result = self.try_read(&read, now).or_else(|| self.failure.clone().map(Err));
-        let is_loading = self.rows.is_none() || self.through < self.loading_through;
-        let has_room = !is_loading || self.waiting.len() < WAITING_FOR_LOAD_MAX;
+        let has_room = !self.is_loading() || self.waiting.len() < WAITING_FOR_LOAD_MAX;
         if result.is_none() && has_room && now < since + WAIT_MAX {
             let _woken_already = self.wake_follower.try_send(());
             return self.waiting.push((read, reply, since));

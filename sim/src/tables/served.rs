@@ -172,6 +172,10 @@ impl Engine for MapEngine {
         }
         Ok(self.flushing.is_none())
     }
+
+    fn excess_run_count(&self) -> usize {
+        0
+    }
 }
 
 impl tables::Snapshot for MapEngine {

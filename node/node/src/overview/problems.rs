@@ -247,9 +247,12 @@ impl Problems<'_> {
             self.add(Level::Warning, "memory_short", what, action);
         }
         for table in summary.lagging_tables.iter().filter(|of| of.lag_ms >= TABLE_LAG_MS_MIN) {
-            let what = format!("table s{} lags by {} ms on {node}", table.stream, table.lag_ms);
-            let action =
-                "Its writers are throttled until its rows or its compaction have caught up.";
+            let what = format!(
+                "table s{} lags by {} ms on {node}, and is throttled to {} bytes a second",
+                table.stream, table.lag_ms, table.rate_max
+            );
+            let action = "Its writers wait, and its reads may. `millrace stream list` has its name. Write it \
+                more slowly, or give that node more CPU or a faster disk.";
             self.add(Level::Warning, "table_lagging", what, action);
         }
         if summary.log.damage.damaged > 0 {
