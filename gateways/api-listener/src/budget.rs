@@ -10,11 +10,15 @@ use bytes::Bytes;
 use common::Refusal;
 use millrace_client::gateway::Reservation;
 use millrace_client::{Code, Error, Result};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::shortage::{Backlog, Shortage, Unsent};
 
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 const RESERVATIONS_MAX: usize = 16;
+/// So many small charges pass a limit that is reached, which one large request can do.
+const SMALL_CHARGES_MAX: usize = 256;
+pub(super) const SMALL_CHARGE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Counts>);
@@ -23,14 +27,15 @@ struct Counts {
     /// Of the node, and of one connection.
     used: [Arc<AtomicUsize>; 2],
     node_bytes_max: usize,
+    small_charges: Arc<Semaphore>,
     shortage: Arc<Shortage>,
     backlog: Backlog,
     /// The latest ones of a connection, which end soon after it.
     reservations: Mutex<VecDeque<Reservation>>,
 }
 
-/// Counts until it is dropped.
-pub(super) struct Charge(Budget, usize);
+/// Counts until it is dropped. It has a permit if it has passed a limit for being small.
+pub(super) struct Charge(Budget, usize, Option<OwnedSemaphorePermit>);
 
 /// A caller with the charges for its results and its request.
 pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>, Charge);
@@ -47,6 +52,7 @@ impl Budget {
             Counts {
                 used: <_>::default(),
                 node_bytes_max,
+                small_charges: Semaphore::new(SMALL_CHARGES_MAX).into(),
                 shortage,
                 backlog: <_>::default(),
                 reservations: <_>::default(),
@@ -59,6 +65,7 @@ impl Budget {
         Self(Arc::new(Counts {
             used: [self.0.used[0].clone(), Arc::default()],
             node_bytes_max: self.0.node_bytes_max,
+            small_charges: self.0.small_charges.clone(),
             shortage: self.0.shortage.clone(),
             backlog: Backlog::default(),
             reservations: Mutex::default(),
@@ -102,7 +109,7 @@ impl Budget {
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge(self.clone(), 0);
+        let mut charge = Charge(self.clone(), 0, None);
         charge.add(bytes);
         charge
     }
@@ -125,7 +132,20 @@ impl Charge {
 
     /// Fails if a limit was reached before.
     pub(super) fn try_add(&mut self, bytes: usize) -> Result<()> {
-        self.0.check().map(|()| self.add(bytes))
+        self.try_add_besides(bytes, 0)
+    }
+
+    fn try_add_besides(&mut self, bytes: usize, own_bytes: usize) -> Result<()> {
+        if let Err(error) = self.0.check_besides(own_bytes) {
+            if self.1 + bytes > SMALL_CHARGE_BYTES_MAX {
+                return Err(error);
+            }
+            if self.2.is_none() {
+                self.2 = Some(self.0.0.small_charges.clone().try_acquire_owned().or(Err(error))?);
+            }
+        }
+        self.add(bytes);
+        Ok(())
     }
 
     fn add(&mut self, bytes: usize) {
@@ -169,11 +189,7 @@ impl Caller for Metered {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
         *charge = charge.0.charge(0);
         // A request that exceeds a limit all alone must still be able to finish.
-        if bytes == 0 {
-            Ok(())
-        } else {
-            charge.0.check_besides(self.2.1).map(|()| charge.add(bytes))
-        }
+        if bytes == 0 { Ok(()) } else { charge.try_add_besides(bytes, self.2.1) }
     }
 }
 
@@ -205,10 +221,29 @@ fn results_count_once_for_each_call_and_until_it_ends() {
     for _attempt in 0..2 {
         first.reserve(CONNECTION_BYTES_MAX).unwrap();
     }
-    assert_eq!(second.reserve(1).unwrap_err().code(), Code::Overloaded);
+    assert_eq!(second.reserve(1 << 20).unwrap_err().code(), Code::Overloaded);
     second.reserve(0).unwrap();
     budget.for_connection().check().unwrap();
     drop(first);
-    second.reserve(1).unwrap();
-    budget.charge(CONNECTION_BYTES_MAX).meter(Arc::new(api::Unrestricted)).reserve(1).unwrap();
+    second.reserve(1 << 20).unwrap();
+    budget
+        .charge(CONNECTION_BYTES_MAX)
+        .meter(Arc::new(api::Unrestricted))
+        .reserve(1 << 20)
+        .unwrap();
+}
+
+#[test]
+fn a_limited_number_of_small_calls_pass_a_large_one() {
+    let budget = Budget::new(1 << 20, Arc::default());
+    let _large = budget.for_connection().charge(100 << 20);
+    let call = |bytes| {
+        let mut charge = budget.for_connection().charge(0);
+        charge.try_add(bytes).and_then(|()| charge.try_add(bytes)).map(|()| charge).ok()
+    };
+    assert!(call(SMALL_CHARGE_BYTES_MAX).is_none());
+    let mut small = Vec::from_iter(core::iter::from_fn(|| call(100)));
+    assert_eq!(small.len(), SMALL_CHARGES_MAX);
+    small.pop();
+    assert!(call(100).is_some());
 }

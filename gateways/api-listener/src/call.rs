@@ -19,7 +19,7 @@ use millrace_client::{Code, Error, Result};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::budget::{Budget, Charge};
+use crate::budget::{Budget, Charge, SMALL_CHARGE_BYTES_MAX};
 use crate::framing::Framing;
 use crate::http::{Served, Socket, discard_body, serve_calls};
 use crate::login::{Authenticator, Direction, Login, LoginError};
@@ -217,7 +217,7 @@ impl Connection {
         let caller = charge.meter(caller);
         let message = gateway.call(&caller, method, encoding, body).await?;
         // The outcome of a write must reach its caller.
-        if reads || method == Method::ListStreams {
+        if (reads || method == Method::ListStreams) && message.len() > SMALL_CHARGE_BYTES_MAX {
             drop(caller);
             self.budget.check()?;
         }
