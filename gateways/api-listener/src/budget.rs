@@ -10,14 +10,13 @@ use bytes::Bytes;
 use common::Refusal;
 use millrace_client::gateway::Reservation;
 use millrace_client::{Code, Error, Result};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::shortage::{Backlog, Shortage, Unsent};
 
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 const RESERVATIONS_MAX: usize = 16;
-/// So many small charges pass a limit that is reached, which one large request can do.
-const SMALL_CHARGES_MAX: usize = 256;
+/// One large request can reach a limit. Small charges still pass, until they have this much together.
+const SMALL_BYTES_MAX: usize = 16 << 20;
 pub(super) const SMALL_CHARGE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone)]
@@ -27,15 +26,16 @@ struct Counts {
     /// Of the node, and of one connection.
     used: [Arc<AtomicUsize>; 2],
     node_bytes_max: usize,
-    small_charges: Arc<Semaphore>,
+    /// The part of the node's count that is in small charges.
+    small_bytes: Arc<AtomicUsize>,
     shortage: Arc<Shortage>,
     backlog: Backlog,
     /// The latest ones of a connection, which end soon after it.
     reservations: Mutex<VecDeque<Reservation>>,
 }
 
-/// Counts until it is dropped. It has a permit if it has passed a limit for being small.
-pub(super) struct Charge(Budget, usize, Option<OwnedSemaphorePermit>);
+/// Counts until it is dropped.
+pub(super) struct Charge(Budget, usize);
 
 /// A caller with the charges for its results and its request.
 pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>, Charge);
@@ -52,7 +52,7 @@ impl Budget {
             Counts {
                 used: <_>::default(),
                 node_bytes_max,
-                small_charges: Semaphore::new(SMALL_CHARGES_MAX).into(),
+                small_bytes: Arc::default(),
                 shortage,
                 backlog: <_>::default(),
                 reservations: <_>::default(),
@@ -65,7 +65,7 @@ impl Budget {
         Self(Arc::new(Counts {
             used: [self.0.used[0].clone(), Arc::default()],
             node_bytes_max: self.0.node_bytes_max,
-            small_charges: self.0.small_charges.clone(),
+            small_bytes: self.0.small_bytes.clone(),
             shortage: self.0.shortage.clone(),
             backlog: Backlog::default(),
             reservations: Mutex::default(),
@@ -109,7 +109,7 @@ impl Budget {
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge(self.clone(), 0, None);
+        let mut charge = Charge(self.clone(), 0);
         charge.add(bytes);
         charge
     }
@@ -136,20 +136,22 @@ impl Charge {
     }
 
     fn try_add_besides(&mut self, bytes: usize, own_bytes: usize) -> Result<()> {
-        if let Err(error) = self.0.check_besides(own_bytes) {
-            if self.1 + bytes > SMALL_CHARGE_BYTES_MAX {
-                return Err(error);
-            }
-            if self.2.is_none() {
-                self.2 = Some(self.0.0.small_charges.clone().try_acquire_owned().or(Err(error))?);
-            }
+        let is_small = self.1 + bytes <= SMALL_CHARGE_BYTES_MAX;
+        if !is_small || self.0.0.small_bytes.load(Relaxed) >= SMALL_BYTES_MAX {
+            self.0.check_besides(own_bytes)?;
         }
         self.add(bytes);
         Ok(())
     }
 
+    const fn small_bytes(&self) -> usize {
+        if self.1 <= SMALL_CHARGE_BYTES_MAX { self.1 } else { 0 }
+    }
+
     fn add(&mut self, bytes: usize) {
+        self.0.0.small_bytes.fetch_sub(self.small_bytes(), Relaxed);
         self.1 += bytes;
+        self.0.0.small_bytes.fetch_add(self.small_bytes(), Relaxed);
         for used in &self.0.0.used {
             used.fetch_add(bytes, Relaxed);
         }
@@ -195,6 +197,7 @@ impl Caller for Metered {
 
 impl Drop for Charge {
     fn drop(&mut self) {
+        self.0.0.small_bytes.fetch_sub(self.small_bytes(), Relaxed);
         for used in &self.0.0.used {
             used.fetch_sub(self.1, Relaxed);
         }
@@ -234,7 +237,7 @@ fn results_count_once_for_each_call_and_until_it_ends() {
 }
 
 #[test]
-fn a_limited_number_of_small_calls_pass_a_large_one() {
+fn small_calls_pass_a_large_one_up_to_their_own_limit() {
     let budget = Budget::new(1 << 20, Arc::default());
     let _large = budget.for_connection().charge(100 << 20);
     let call = |bytes| {
@@ -242,8 +245,9 @@ fn a_limited_number_of_small_calls_pass_a_large_one() {
         charge.try_add(bytes).and_then(|()| charge.try_add(bytes)).map(|()| charge).ok()
     };
     assert!(call(SMALL_CHARGE_BYTES_MAX).is_none());
-    let mut small = Vec::from_iter(core::iter::from_fn(|| call(100)));
-    assert_eq!(small.len(), SMALL_CHARGES_MAX);
+    let mut small =
+        Vec::from_iter(core::iter::from_fn(|| call(1024).map(|_| budget.attach(vec![0; 4096]))));
+    assert_eq!(small.len(), SMALL_BYTES_MAX / 4096, "their unsent responses count");
     small.pop();
     assert!(call(100).is_some());
 }

@@ -42,6 +42,8 @@ const BLOCK_CACHE_BYTES: usize = 32 << 20;
 const OPEN_FILES_MAX: usize = 128;
 /// With less free space beyond the log's reserve, merges wait until writes need them.
 const MERGE_FREE_BYTES_MIN: u64 = 512 << 20;
+/// What the most runs and their merge can take.
+const EXCESS_BYTES_MAX: u64 = 6 << 30;
 /// The first level is merged at so many runs. They gather while a merge of deeper levels runs, so the table's
 /// writers are throttled beyond the second count. Writes wait beyond the maximum, and so do reads of them.
 const FIRST_LEVEL_RUNS: u8 = 8;
@@ -193,6 +195,14 @@ impl DiskEngine {
         self.tree.as_ref().expect("an engine is dropped after an error")
     }
 
+    /// Excess runs need the space for their merge.
+    fn has_room(&self) -> Result<bool, Error> {
+        let run_count = self.tree().l0_run_count();
+        Ok(run_count <= FIRST_LEVEL_RUNS_UNTHROTTLED
+            || (run_count <= FIRST_LEVEL_RUNS_MAX
+                && self.store.free_bytes()? >= EXCESS_BYTES_MAX.min(2 * self.tree().disk_space())))
+    }
+
     fn scan(
         &self,
         keys: Range<Vec<u8>>,
@@ -285,7 +295,7 @@ impl Engine for DiskEngine {
                 Ok(tree.current_version().id() != before)
             })?;
         }
-        Ok(self.flushing.0.is_none() && self.tree().l0_run_count() <= FIRST_LEVEL_RUNS_MAX)
+        Ok(self.flushing.0.is_none() && self.has_room()?)
     }
 
     fn excess_run_count(&self) -> usize {
@@ -392,6 +402,7 @@ mod tests {
         for number in 0..2 * FIRST_LEVEL_RUNS_MAX {
             put(&mut *engine, format!("k{number}"));
             assert_eq!(engine.get(b"k"), Ok(Some(number.to_string().into())));
+            assert_eq!(engine.excess_run_count(), 0);
         }
     }
 

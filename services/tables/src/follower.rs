@@ -21,6 +21,7 @@ use crate::table::Table;
 
 const PULL_BYTES_MAX: u64 = 1 << 20;
 const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause before the table is loaded again.
 const RETRY_MAX: Duration = Duration::from_mins(10);
@@ -101,7 +102,10 @@ impl Follower<'_> {
             });
             match select(&mut tick, select(next, woken.next())).await {
                 Either::Left(_) => {
-                    tick = db.clock().sleep(interval);
+                    // On an idle table, only this starts the next merge.
+                    let has_excess = self.rows().excess_run_count() > 0;
+                    tick =
+                        db.clock().sleep(if has_excess { MERGE_POLL_INTERVAL } else { interval });
                     self.end_scans();
                     let old = db.clock().now().saturating_sub(self.shared.settings.history);
                     let compacted_at = self.table.borrow().compacted_at;
@@ -220,13 +224,10 @@ impl Follower<'_> {
     async fn store(&self, arrived_before: Option<Duration>) -> Result<(), Error> {
         wait_for_room(self.shared, || {
             let has_room = self.rows().store(arrived_before, self.shared.bytes_per_table())?;
-            let has_excess = self.rows().excess_run_count() > 0;
-            let mut table = self.table.borrow_mut();
             if !has_room {
-                table.set_backlog(true);
+                self.table.borrow_mut().set_backlog(true);
             }
-            // No throttle slows a load, so it waits for the merges.
-            Ok(has_room && !(has_excess && table.is_loading()))
+            Ok(has_room)
         })
         .await
     }
@@ -267,6 +268,7 @@ impl SnapshotSink for Loader<'_> {
         }
         wait_for_room(self.shared, || {
             let has_room = self.rows.store(None, self.shared.bytes_per_table())?;
+            // No throttle slows a snapshot, so it waits for the merges.
             Ok(has_room && self.rows.excess_run_count() == 0)
         })
         .await

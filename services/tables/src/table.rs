@@ -96,7 +96,7 @@ impl Table {
         self.lag.sample(id, now, (self.through, latest))
     }
 
-    pub(crate) fn is_loading(&self) -> bool {
+    fn is_loading(&self) -> bool {
         self.rows.is_none() || self.through < self.loading_through
     }
 

@@ -58,6 +58,8 @@ struct Link {
     breaks: u64,
     /// The newest life that was believed, and its stamp.
     newest: Option<(Incarnation, u64)>,
+    /// The life whose link this node has closed to get another.
+    relinked: Option<Incarnation>,
     /// The protocol version of the latest connection.
     protocol: Option<u16>,
     last_error: Option<(Code, String, Instant)>,
@@ -417,6 +419,11 @@ impl Mesh {
         is_more
     }
 
+    /// True once for each life, because the next link may be no better.
+    pub(super) fn take_relink(&mut self, peer: Peer) -> bool {
+        self.link(peer.node).relinked.replace(peer.incarnation) != Some(peer.incarnation)
+    }
+
     /// A peer that TLS has turned away.
     pub(super) const fn count_refused(&mut self) {
         self.refused += 1;
@@ -451,6 +458,7 @@ impl Link {
             backoff: Backoff::default(),
             breaks: 0,
             newest: None,
+            relinked: None,
             protocol: None,
             last_error: None,
             differs: None,

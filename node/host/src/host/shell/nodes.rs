@@ -155,7 +155,12 @@ impl Shell {
             self.handle_frame(id, &frame, None);
         }
         // It came from an unknown address, and was taken for a client's. The next one is not.
-        if connection.is_bound_to_other_thread() {
+        if connection.is_bound_to_other_thread()
+            && self
+                .mesh
+                .as_mut()
+                .is_some_and(|mesh| mesh.has(hello.peer.node) && mesh.take_relink(hello.peer))
+        {
             connection
                 .close(CloseCode::REPLACED, "connect again, for a link apart from the clients");
         }
