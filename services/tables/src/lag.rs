@@ -15,6 +15,8 @@ const RUNS_PER_HALVING: usize = 4;
 /// So that a follower which is stuck does not stop the writers.
 const RATE_MIN: f64 = (1 << 20) as f64;
 const GROWTH_PER_SECOND: f64 = 0.2;
+/// Of the highest rate that was applied. Otherwise a table that lags now and then would outgrow its throttle.
+const GROWTH_MAX: f64 = 2.0;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(20);
 
 /// A table that has lagged lately.
@@ -40,6 +42,8 @@ pub(crate) struct LagMeter {
     excess_since: Option<Duration>,
     /// The smoothed cost that it applies in a second.
     capacity: f64,
+    /// The most that it has applied in a second since it began to lag.
+    peak: f64,
     lagged_at: Option<Duration>,
 }
 
@@ -69,6 +73,8 @@ impl LagMeter {
             (true, Some(_)) => (3.0 * self.capacity + applied) / 4.0,
             (false, Some(_)) => applied.max(self.capacity * growth),
         };
+        self.peak = applied.max(if self.lagged_at.is_some() { self.peak } else { self.capacity });
+        self.capacity = self.capacity.min(GROWTH_MAX * self.peak);
         if behind >= LAG_TARGET / 2 || has_excess {
             self.lagged_at = Some(now);
         }
@@ -127,4 +133,15 @@ fn excess_runs_lower_the_rate_before_the_rows_lag() {
         samples,
         [None, Some((0, 32)), Some((1, 16)), Some((2, 4)), Some((3, 1)), Some((0, 76))]
     );
+}
+
+#[test]
+fn the_rate_does_not_grow_from_one_lag_to_the_next() {
+    let mut meter = LagMeter::default();
+    let rates = (1..200).filter_map(|second| {
+        meter.excess_run_count = usize::from(second % 15 == 0);
+        meter.cost = 40_000_000;
+        meter.sample(StreamId(16), Duration::from_secs(second), Default::default())
+    });
+    assert_eq!(rates.map(|of| of.rate_max).max(), Some(80_000_000));
 }
