@@ -69,7 +69,7 @@ def parse(arguments: list[str], defaults: argparse.Namespace | None = None) -> a
     option("--megabytes", type=settings.positive, metavar="N", help="of archive and large-transaction")
     option("--streams", type=settings.positive, metavar="N", help="the larger number, in streams")
     option("--jobs", type=settings.positive, metavar="N", help="the later job number, in queue")
-    option("--baseline", type=Path, metavar="BINARY", help="another build, which replicated runs in turns")
+    option("--baseline", type=Path, metavar="BINARY", help="another build, for replicated and delay")
     settings.add_options(parser)
     options = parser.parse_args(arguments, defaults)
     if options.write and not (options.all or options.run):

@@ -102,8 +102,9 @@ def ignored_tests(pattern: str, size_option: str = "", **env: str) -> Measure:
 S3_ENV = {"AWS_ACCESS_KEY_ID": "millrace", "AWS_SECRET_ACCESS_KEY": "backup-secret", "NO_PROXY": "*"}
 CONFLICTS = [f"resolver --workload {name} --repeat 3" for name in tables.CONFLICT_WORKLOADS]
 BENCHMARKS = {
-    "compare": Benchmark(25, "cargo java venv postgres etcd", module("compare"), tables.compare),
+    "compare": Benchmark(15, "cargo java venv postgres etcd", module("compare"), tables.compare),
     "replicated": Benchmark(8, "", module("replicated"), tables.replicated),
+    "delay": Benchmark(4, "root ip", module("delay"), tables.replicated),
     "dml": Benchmark(12, "postgres venv", module("dml"), tables.dml),
     "scale": Benchmark(8, "venv", module("scale"), tables.scale),
     "pauses": Benchmark(
@@ -146,11 +147,12 @@ BENCHMARKS = {
 # The options behind the published figures, and those of --quick.
 SETTINGS = {
     "compare": (
-        "--rounds 5 --kafka-partitions 16",
+        "--rounds 3 --kafka-partitions 16",
         "--rounds 1 --seconds 0.2 --jvm-warm-up-seconds 0 --workloads append-1",
     ),
     "replicated": ("--rounds 3", "--rounds 1"),
-    "dml": ("--rounds 3", "--rounds 1"),
+    "delay": ("--rounds 2", "--rounds 1"),
+    "dml": ("--rounds 2", "--rounds 1"),
     "scale": ("--rounds 3", "--rounds 1"),
     "counter": ("--rounds 3 --seconds 2", "--rounds 1 --seconds 0.2"),
     "queue": ("--rounds 3 --jobs 1000000", "--rounds 1 --jobs 5000"),

@@ -22,7 +22,7 @@ LOADS = {
 }
 
 
-def measure(context: Context) -> Iterator[Figures]:
+def measure(context: Context, device: str = "lo") -> Iterator[Figures]:
     builds = [("this", binary("release"), "quic"), ("this, TCP", binary("release"), "tcp")]
     if context.options.baseline:
         builds.append(("baseline", context.options.baseline.resolve(), "quic"))
@@ -31,7 +31,7 @@ def measure(context: Context) -> Iterator[Figures]:
             with scratch(context) as inner:
                 directory = inner.directory / "cluster"
                 nodes = start_cluster(inner, path, directory, transport)
-                for figures in measure_cluster(inner, path, directory, nodes):
+                for figures in measure_cluster(inner, path, directory, nodes, device):
                     yield dict(figures, build=name)
 
 
@@ -57,17 +57,19 @@ def start_cluster(context: Context, path: Path, directory: Path, transport: str)
     return [node.process.pid for node in nodes]
 
 
-def measure_cluster(context: Context, path: Path, directory: Path, nodes: list[int]) -> Iterator[Figures]:
+def measure_cluster(
+    context: Context, path: Path, directory: Path, nodes: list[int], device: str
+) -> Iterator[Figures]:
     """A build runs its own client, except for a table's batches, which 0.3.0's benchmark lacks."""
     for load, words in LOADS.items():
         # The load of a table must span several snapshots.
         seconds = 1 if context.short else 12 if "table" in words else 4
         timing = ("--warm-up-seconds=0", f"--seconds={seconds}", f"--dir={directory}", "-o", "json")
         before = cpu_seconds_once_idle(nodes)
-        counted = counts(nodes)
+        counted = counts(nodes, device)
         client = binary("release") if "table" in words else path
         (result,) = json_lines(run(client, "bench", *words.split(), *timing))
-        costs = result["costs"] | {name: count - counted[name] for name, count in counts(nodes).items()}
+        costs = result["costs"] | {name: n - counted[name] for name, n in counts(nodes, device).items()}
         yield {
             "load": load,
             "per_s": result.get("commits_per_s") or result["acks_per_s"],
@@ -77,9 +79,9 @@ def measure_cluster(context: Context, path: Path, directory: Path, nodes: list[i
         }
 
 
-def counts(pids: list[int]) -> dict[str, int]:
-    """The traffic is that of the whole loopback device."""
-    traffic = Path("/proc/net/dev").read_text().partition(" lo:")[2].split()
+def counts(pids: list[int], device: str) -> dict[str, int]:
+    """The traffic is that of the whole network device."""
+    traffic = Path("/proc/net/dev").read_text().partition(f" {device}:")[2].split()
     wakeups = 0
     for status in (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/status")):
         with suppress(OSError):

@@ -9,8 +9,8 @@ from interop.benchmarks.runs import turns
 
 class Driver(unittest.TestCase):
     def test_an_option_replaces_only_its_own_setting(self) -> None:
-        options = options_for("compare", ["disk", "--run", "compare", "--rounds", "3"])
-        self.assertEqual((options.directory, options.rounds, options.kafka_partitions), ("disk", 3, 16))
+        options = options_for("compare", ["disk", "--run", "compare", "--rounds", "7"])
+        self.assertEqual((options.directory, options.rounds, options.kafka_partitions), ("disk", 7, 16))
 
     def test_quick_has_its_own_settings(self) -> None:
         self.assertEqual(options_for("kafka", ["--all"]).records, 200_000)
