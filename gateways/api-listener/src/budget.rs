@@ -15,9 +15,10 @@ use crate::shortage::{Backlog, Shortage, Unsent};
 
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 const RESERVATIONS_MAX: usize = 16;
-/// One large request can reach a limit. Small charges still pass, until they have this much together.
-const SMALL_BYTES_MAX: usize = 16 << 20;
-pub(super) const SMALL_CHARGE_BYTES_MAX: usize = 64 << 10;
+/// Once a limit is reached, small charges draw on a reserve. So neither a large request nor stalled pulls hold
+/// up small calls, watermarks and single changes.
+const RESERVE_BYTES: usize = 16 << 20;
+pub(super) const SMALL_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Counts>);
@@ -26,8 +27,8 @@ struct Counts {
     /// Of the node, and of one connection.
     used: [Arc<AtomicUsize>; 2],
     node_bytes_max: usize,
-    /// The part of the node's count that is in small charges.
-    small_bytes: Arc<AtomicUsize>,
+    /// The part of the node's count that was drawn on the reserve.
+    drawn_bytes: Arc<AtomicUsize>,
     shortage: Arc<Shortage>,
     backlog: Backlog,
     /// The latest ones of a connection, which end soon after it.
@@ -35,7 +36,12 @@ struct Counts {
 }
 
 /// Counts until it is dropped.
-pub(super) struct Charge(Budget, usize);
+pub(super) struct Charge {
+    budget: Budget,
+    bytes: usize,
+    /// The part that was drawn on the reserve.
+    drawn_bytes: usize,
+}
 
 /// A caller with the charges for its results and its request.
 pub(super) struct Metered(Arc<dyn Caller>, Mutex<Charge>, Charge);
@@ -52,7 +58,7 @@ impl Budget {
             Counts {
                 used: <_>::default(),
                 node_bytes_max,
-                small_bytes: Arc::default(),
+                drawn_bytes: Arc::default(),
                 shortage,
                 backlog: <_>::default(),
                 reservations: <_>::default(),
@@ -65,24 +71,34 @@ impl Budget {
         Self(Arc::new(Counts {
             used: [self.0.used[0].clone(), Arc::default()],
             node_bytes_max: self.0.node_bytes_max,
-            small_bytes: self.0.small_bytes.clone(),
+            drawn_bytes: self.0.drawn_bytes.clone(),
             shortage: self.0.shortage.clone(),
             backlog: Backlog::default(),
             reservations: Mutex::default(),
         }))
     }
 
-    pub(super) fn check(&self) -> Result<()> {
-        self.check_besides(0)
+    /// Whether a charge may grow to so many bytes. Fails if a limit was reached before.
+    pub(super) fn check(&self, charge_bytes: usize) -> Result<()> {
+        self.check_besides(charge_bytes, 0)
     }
 
-    /// Leaves so many bytes uncounted.
-    pub(super) fn check_besides(&self, own_bytes: usize) -> Result<()> {
+    /// Leaves `own_bytes` uncounted.
+    fn check_besides(&self, charge_bytes: usize, own_bytes: usize) -> Result<()> {
+        if charge_bytes <= SMALL_BYTES_MAX && self.0.drawn_bytes.load(Relaxed) < RESERVE_BYTES {
+            return Ok(());
+        }
         self.check_within(self.0.node_bytes_max.saturating_add(own_bytes))?;
         if self.0.used[1].load(Relaxed) >= CONNECTION_BYTES_MAX + own_bytes {
             return Err(overloaded(CONNECTION_BYTES_MAX));
         }
         Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        let [node, connection] = &self.0.used;
+        node.load(Relaxed) >= self.0.node_bytes_max
+            || connection.load(Relaxed) >= CONNECTION_BYTES_MAX
     }
 
     /// Checks the node's count against a limit.
@@ -109,7 +125,7 @@ impl Budget {
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
-        let mut charge = Charge(self.clone(), 0);
+        let mut charge = Charge { budget: self.clone(), bytes: 0, drawn_bytes: 0 };
         charge.add(bytes);
         charge
     }
@@ -127,7 +143,7 @@ impl Budget {
 impl Charge {
     /// This is the charge of the caller's request.
     pub(super) fn meter(self, caller: Arc<dyn Caller>) -> Metered {
-        Metered(caller, self.0.charge(0).into(), self)
+        Metered(caller, self.budget.charge(0).into(), self)
     }
 
     /// Fails if a limit was reached before.
@@ -136,23 +152,18 @@ impl Charge {
     }
 
     fn try_add_besides(&mut self, bytes: usize, own_bytes: usize) -> Result<()> {
-        let is_small = self.1 + bytes <= SMALL_CHARGE_BYTES_MAX;
-        if !is_small || self.0.0.small_bytes.load(Relaxed) >= SMALL_BYTES_MAX {
-            self.0.check_besides(own_bytes)?;
-        }
+        self.budget.check_besides(self.bytes + bytes, own_bytes)?;
         self.add(bytes);
         Ok(())
     }
 
-    const fn small_bytes(&self) -> usize {
-        if self.1 <= SMALL_CHARGE_BYTES_MAX { self.1 } else { 0 }
-    }
-
     fn add(&mut self, bytes: usize) {
-        self.0.0.small_bytes.fetch_sub(self.small_bytes(), Relaxed);
-        self.1 += bytes;
-        self.0.0.small_bytes.fetch_add(self.small_bytes(), Relaxed);
-        for used in &self.0.0.used {
+        self.bytes += bytes;
+        if self.bytes <= SMALL_BYTES_MAX && self.budget.is_full() {
+            self.drawn_bytes += bytes;
+            self.budget.0.drawn_bytes.fetch_add(bytes, Relaxed);
+        }
+        for used in &self.budget.0.used {
             used.fetch_add(bytes, Relaxed);
         }
     }
@@ -180,7 +191,7 @@ impl Caller for Metered {
     }
 
     fn keep_reservation(&self, reservation: Reservation) {
-        let mut all = self.2.0.0.reservations.lock().expect("nothing panics with the lock");
+        let mut all = self.2.budget.0.reservations.lock().expect("nothing panics with the lock");
         if all.len() == RESERVATIONS_MAX {
             all.pop_front();
         }
@@ -189,17 +200,17 @@ impl Caller for Metered {
 
     fn reserve(&self, bytes: usize) -> Result<()> {
         let mut charge = self.1.lock().expect("nothing panics with the lock");
-        *charge = charge.0.charge(0);
+        *charge = charge.budget.charge(0);
         // A request that exceeds a limit all alone must still be able to finish.
-        if bytes == 0 { Ok(()) } else { charge.try_add_besides(bytes, self.2.1) }
+        if bytes == 0 { Ok(()) } else { charge.try_add_besides(bytes, self.2.bytes) }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.0.0.small_bytes.fetch_sub(self.small_bytes(), Relaxed);
-        for used in &self.0.0.used {
-            used.fetch_sub(self.1, Relaxed);
+        self.budget.0.drawn_bytes.fetch_sub(self.drawn_bytes, Relaxed);
+        for used in &self.budget.0.used {
+            used.fetch_sub(self.bytes, Relaxed);
         }
     }
 }
@@ -226,7 +237,7 @@ fn results_count_once_for_each_call_and_until_it_ends() {
     }
     assert_eq!(second.reserve(1 << 20).unwrap_err().code(), Code::Overloaded);
     second.reserve(0).unwrap();
-    budget.for_connection().check().unwrap();
+    budget.for_connection().check(1 << 20).unwrap();
     drop(first);
     second.reserve(1 << 20).unwrap();
     budget
@@ -244,10 +255,17 @@ fn small_calls_pass_a_large_one_up_to_their_own_limit() {
         let mut charge = budget.for_connection().charge(0);
         charge.try_add(bytes).and_then(|()| charge.try_add(bytes)).map(|()| charge).ok()
     };
-    assert!(call(SMALL_CHARGE_BYTES_MAX).is_none());
+    assert!(call(SMALL_BYTES_MAX).is_none());
     let mut small =
         Vec::from_iter(core::iter::from_fn(|| call(1024).map(|_| budget.attach(vec![0; 4096]))));
-    assert_eq!(small.len(), SMALL_BYTES_MAX / 4096, "their unsent responses count");
+    assert_eq!(small.len(), RESERVE_BYTES / 4096, "their unsent responses count");
     small.pop();
     assert!(call(100).is_some());
+}
+
+#[test]
+fn small_charges_within_the_limit_leave_the_reserve_alone() {
+    let budget = Budget::new(2 * RESERVE_BYTES, Arc::default());
+    let passed = core::iter::from_fn(|| budget.check(4096).ok().map(|()| budget.charge(4096)));
+    assert_eq!(Vec::from_iter(passed).len(), 3 * RESERVE_BYTES / 4096);
 }

@@ -19,7 +19,7 @@ use millrace_client::{Code, Error, Result};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::budget::{Budget, Charge, SMALL_CHARGE_BYTES_MAX};
+use crate::budget::{Budget, Charge, SMALL_BYTES_MAX};
 use crate::framing::Framing;
 use crate::http::{Served, Socket, discard_body, serve_calls};
 use crate::login::{Authenticator, Direction, Login, LoginError};
@@ -29,9 +29,6 @@ use crate::service::{HEALTH_PATH, PULLS_MAX, REFLECTION_PATH, Service};
 /// What a call counts for beside its request, and how often the commit path copies a request.
 const CALL_BYTES: usize = 32 << 10;
 const REQUEST_COPIES: usize = 3;
-/// Watermarks and single changes have a reserve, so that they do not wait for stalled pulls.
-const SMALL_RESPONSE_BYTES: usize = 8 << 10;
-const SMALL_RESERVE_BYTES: usize = 16 << 20;
 /// A connection is closed if it has had no permitted request by then.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// For the health checks that such a connection may have open.
@@ -217,9 +214,9 @@ impl Connection {
         let caller = charge.meter(caller);
         let message = gateway.call(&caller, method, encoding, body).await?;
         // The outcome of a write must reach its caller.
-        if (reads || method == Method::ListStreams) && message.len() > SMALL_CHARGE_BYTES_MAX {
+        if reads || method == Method::ListStreams {
             drop(caller);
-            self.budget.check()?;
+            self.budget.check(message.len())?;
         }
         if reads {
             admit(login.as_deref(), Direction::Read, &message).await?;
@@ -294,12 +291,10 @@ impl Connection {
             let held = held.clone();
             async move {
                 let (login, budget, service, ..) = &*held;
-                let is_small = message.len() <= SMALL_RESPONSE_BYTES;
-                if !is_small {
+                if message.len() > SMALL_BYTES_MAX {
                     service.check_memory_for_pull()?;
                 }
-                while budget.check_besides(if is_small { SMALL_RESERVE_BYTES } else { 0 }).is_err()
-                {
+                while budget.check(message.len()).is_err() {
                     sleep(BUDGET_POLL_INTERVAL).await;
                 }
                 throttle(login.as_deref(), Direction::Read, Duration::MAX).await?;
