@@ -298,6 +298,10 @@ impl Engine for DiskEngine {
         Ok(self.flushing.0.is_none() && self.has_room()?)
     }
 
+    fn has_finished_work(&self) -> bool {
+        self.flushing.has_finished() || self.compacting.has_finished()
+    }
+
     fn excess_run_count(&self) -> usize {
         let run_count = self.tree.as_ref().map_or(0, AbstractTree::l0_run_count);
         run_count.saturating_sub(FIRST_LEVEL_RUNS_UNTHROTTLED)
@@ -312,6 +316,10 @@ impl Job {
         let (tree, thread) =
             (tree.clone(), std::thread::Builder::new().name("table-files".to_owned()));
         guarded(|| Ok(Self(Some(thread.spawn(move || guarded(|| work(&tree)))?))))
+    }
+
+    fn has_finished(&self) -> bool {
+        self.0.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
     fn take_result(&mut self) -> Result<bool, Error> {
@@ -418,7 +426,9 @@ mod tests {
         drop(end_merge);
         assert_eq!(excess, FIRST_LEVEL_RUNS_MAX - FIRST_LEVEL_RUNS_UNTHROTTLED);
         while engine.excess_run_count() > 0 {
-            engine.poll().unwrap();
+            if engine.has_finished_work() {
+                engine.poll().unwrap();
+            }
         }
         assert_eq!(engine.get(b"k"), Ok(Some((FIRST_LEVEL_RUNS_MAX - 1).to_string().into())));
     }

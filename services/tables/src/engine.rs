@@ -33,6 +33,8 @@ pub trait Engine {
     fn clear(&mut self) -> Result<(), Error>;
     /// Continues background work. Returns whether it is ready: reads see the last write, and it has room.
     fn poll(&mut self) -> Result<bool, Error>;
+    /// Whether a write or a merge has ended since the last poll.
+    fn has_finished_work(&self) -> bool;
     /// The sorted runs that its merges are behind by. With a few dozen, it has no room.
     fn excess_run_count(&self) -> usize;
 }

@@ -21,7 +21,6 @@ use crate::table::Table;
 
 const PULL_BYTES_MAX: u64 = 1 << 20;
 const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MERGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause before the table is loaded again.
 const RETRY_MAX: Duration = Duration::from_mins(10);
@@ -102,10 +101,7 @@ impl Follower<'_> {
             });
             match select(&mut tick, select(next, woken.next())).await {
                 Either::Left(_) => {
-                    // On an idle table, only this starts the next merge.
-                    let has_excess = self.rows().excess_run_count() > 0;
-                    tick =
-                        db.clock().sleep(if has_excess { MERGE_POLL_INTERVAL } else { interval });
+                    tick = db.clock().sleep(interval);
                     self.end_scans();
                     let old = db.clock().now().saturating_sub(self.shared.settings.history);
                     let compacted_at = self.table.borrow().compacted_at;
@@ -132,6 +128,7 @@ impl Follower<'_> {
                     self.table.borrow_mut().answer(db.clock().now());
                     self.store(None).await?;
                 }
+                Either::Right(_) if self.rows().has_finished_work() => self.store(None).await?,
                 Either::Right(_) => {}
             }
         }

@@ -32,7 +32,6 @@ pub struct Lag {
 pub(crate) struct LagMeter {
     /// The last pull left records behind, or the engine has no room.
     pub(crate) has_backlog: bool,
-    pub(crate) excess_run_count: usize,
     /// Applied since the last sample.
     pub(crate) cost: u64,
     sampled_at: Duration,
@@ -54,6 +53,7 @@ impl LagMeter {
         table: StreamId,
         now: Duration,
         (through, latest): (Version, Version),
+        excess_run_count: usize,
     ) -> Option<Lag> {
         let seconds =
             now.saturating_sub(core::mem::replace(&mut self.sampled_at, now)).as_secs_f64();
@@ -63,7 +63,7 @@ impl LagMeter {
         // Versions advance by about one each microsecond, but jump in a recovery.
         let behind = Duration::from_micros(latest.0.saturating_sub(through.0)).min(now - since);
         let growth = 1.0 + GROWTH_PER_SECOND * seconds;
-        let has_excess = self.excess_run_count > 0;
+        let has_excess = excess_run_count > 0;
         self.excess_since = has_excess.then(|| self.excess_since.unwrap_or(now));
         // A stuck follower applies nothing, so its speed shows only before and afterwards.
         self.capacity = match (behind >= LAG_TARGET / 2, self.lagged_at) {
@@ -80,7 +80,7 @@ impl LagMeter {
         }
         self.lagged_at.take_if(|at| now > *at + FORGOTTEN_AFTER);
         let slowdown = behind.div_duration_f64(LAG_TARGET).clamp(1.0, SLOWDOWN_MAX);
-        let halvings = self.excess_run_count.div_ceil(RUNS_PER_HALVING).min(32);
+        let halvings = excess_run_count.div_ceil(RUNS_PER_HALVING).min(32);
         let rate_max =
             (self.capacity / slowdown.max((1_u64 << halvings) as f64)).max(RATE_MIN) as u64;
         let behind = behind.max(now - self.excess_since.unwrap_or(now));
@@ -95,7 +95,7 @@ fn the_rate_falls_with_the_lag_and_grows_until_it_is_forgotten() {
         meter.has_backlog = lag_s > 0;
         meter.cost = 40_000_000 * (second - meter.sampled_at.as_secs());
         let versions = (Version(1), Version(1 + lag_s * 1_000_000));
-        let lag = meter.sample(StreamId(16), Duration::from_secs(second), versions);
+        let lag = meter.sample(StreamId(16), Duration::from_secs(second), versions, 0);
         lag.map(|of| of.rate_max / 1_000_000)
     };
     let rates =
@@ -112,7 +112,7 @@ fn a_follower_that_was_stuck_does_not_keep_the_lowest_rate() {
             meter.has_backlog = lag_s > 0;
             meter.cost = cost;
             let versions = (Version(1), Version(1 + lag_s * 1_000_000));
-            meter.sample(StreamId(16), Duration::from_secs(second), versions)
+            meter.sample(StreamId(16), Duration::from_secs(second), versions, 0)
         }));
         assert_eq!(lags[2].map(|of| of.rate_max), Some(48_000_000), "{costs:?}");
     }
@@ -123,9 +123,9 @@ fn excess_runs_lower_the_rate_before_the_rows_lag() {
     let mut meter = LagMeter::default();
     let mut rate = 64_000_000;
     let samples = [(1, 0), (2, 1), (3, 8), (4, 16), (5, 40), (6, 0)].map(|(second, excess)| {
-        meter.excess_run_count = excess;
         meter.cost = rate;
-        let lag = meter.sample(StreamId(16), Duration::from_secs(second), Default::default())?;
+        let lag =
+            meter.sample(StreamId(16), Duration::from_secs(second), Default::default(), excess)?;
         rate = lag.rate_max;
         Some((lag.behind.as_secs(), rate / 1_000_000))
     });
@@ -139,9 +139,9 @@ fn excess_runs_lower_the_rate_before_the_rows_lag() {
 fn the_rate_does_not_grow_from_one_lag_to_the_next() {
     let mut meter = LagMeter::default();
     let rates = (1..200).filter_map(|second| {
-        meter.excess_run_count = usize::from(second % 15 == 0);
+        let excess = usize::from(second % 15 == 0);
         meter.cost = 40_000_000;
-        meter.sample(StreamId(16), Duration::from_secs(second), Default::default())
+        meter.sample(StreamId(16), Duration::from_secs(second), Default::default(), excess)
     });
     assert_eq!(rates.map(|of| of.rate_max).max(), Some(80_000_000));
 }

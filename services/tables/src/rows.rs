@@ -204,6 +204,10 @@ impl VersionedRows {
         Ok(self.recent.bytes() <= kept_bytes * 5 / 2)
     }
 
+    pub(crate) fn has_finished_work(&self) -> bool {
+        self.engine.has_finished_work()
+    }
+
     pub(crate) fn excess_run_count(&self) -> usize {
         self.engine.excess_run_count()
     }

@@ -144,6 +144,7 @@ impl Shared {
             while clock.now() < table.borrow().needed_at + IDLE_MAX {
                 clock.sleep(WAIT_CHECK_INTERVAL).await;
                 table.borrow_mut().answer(clock.now());
+                table.borrow_mut().continue_merges();
             }
         };
         select(pin!(follower.run(woken)), pin!(until_idle)).await;

@@ -79,6 +79,13 @@ impl Table {
         }
     }
 
+    /// Has the follower start the next merge once the engine's work has ended, also without further writes.
+    pub(crate) fn continue_merges(&mut self) {
+        if self.rows.as_ref().is_some_and(VersionedRows::has_finished_work) {
+            let _woken_already = self.wake_follower.try_send(());
+        }
+    }
+
     /// A load is no backlog: its writers have not caused it, and another node may serve them meanwhile.
     pub(crate) fn set_backlog(&mut self, has_more: bool) {
         self.lag.has_backlog = has_more && !self.is_loading();
@@ -92,8 +99,8 @@ impl Table {
         latest: Version,
     ) -> Option<Lag> {
         let rows = self.rows.as_ref().filter(|_| !self.is_loading());
-        self.lag.excess_run_count = rows.map_or(0, VersionedRows::excess_run_count);
-        self.lag.sample(id, now, (self.through, latest))
+        let excess_run_count = rows.map_or(0, VersionedRows::excess_run_count);
+        self.lag.sample(id, now, (self.through, latest), excess_run_count)
     }
 
     fn is_loading(&self) -> bool {

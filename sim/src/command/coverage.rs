@@ -14,7 +14,7 @@ const UNCOMMON_SEEDS: u64 = 20_000;
 const FAULT_SEEDS: u64 = 200;
 /// Seeds after which each count of the batch's mode must be positive.
 const COUNTED_SEEDS: u64 = 50;
-const TABLE_COUNTS: [&str; 25] = [
+const TABLE_COUNTS: [&str; 27] = [
     "api.commits",
     "api.offsets_held",
     "api.offsets_taken",
@@ -27,8 +27,10 @@ const TABLE_COUNTS: [&str; 25] = [
     "tables.tombstones",
     "tables.engine_errors",
     "tables.engines_resumed",
+    "tables.excess_runs",
     "tables.expired_leases",
     "tables.expired_rows",
+    "tables.lags",
     "tables.loads_after_trim",
     "tables.prefix_checkpoints",
     "tables.retried_transactions",

@@ -34,6 +34,7 @@ struct MapEngine {
     table: StreamId,
     map: Map,
     flushing: Option<Map>,
+    excess_run_count: usize,
 }
 
 impl Application {
@@ -43,6 +44,13 @@ impl Application {
         let mut settings = Settings::new(self.node);
         settings.history = self.workload.tick * 10 + self.ticks(300);
         settings.recent_bytes_max = 1 << self.below(20);
+        let workload = self.workload.clone();
+        settings.report_lags = Box::new(move |lags| {
+            for lag in lags {
+                assert!(lag.rate_max > 0, "a throttle would stop the writers: {lag:?}");
+                workload.count("tables.lags");
+            }
+        });
         let (server, run) = TableServer::new(db, Box::new(store), settings);
         self.executor.spawn(Box::pin(run));
         let (clock, tick) = (self.executor.clock.clone(), self.workload.tick);
@@ -91,7 +99,13 @@ impl Store for MapStore {
         let map = self.files.borrow().get(&table).cloned();
         let map =
             map.inspect(|_| self.workload.count("tables.engines_resumed")).unwrap_or_default();
-        Ok(Box::new(MapEngine { store: self.clone(), table, map, flushing: None }))
+        Ok(Box::new(MapEngine {
+            store: self.clone(),
+            table,
+            map,
+            flushing: None,
+            excess_run_count: 0,
+        }))
     }
 
     fn check_space(&self) -> Result<(), Error> {
@@ -141,6 +155,7 @@ impl Engine for MapEngine {
             table: self.table,
             map: self.map.clone(),
             flushing: None,
+            excess_run_count: 0,
         })
     }
 
@@ -156,16 +171,23 @@ impl Engine for MapEngine {
     }
 
     fn clear(&mut self) -> Result<(), Error> {
-        (self.map, self.flushing) = Default::default();
+        (self.map, self.flushing, self.excess_run_count) = Default::default();
         self.store.remove(self.table);
         Ok(())
     }
 
     /// Reads may see a write before this reports it.
     fn poll(&mut self) -> Result<bool, Error> {
+        if self.excess_run_count > 0 && self.one_in(4) {
+            self.excess_run_count /= 4;
+        }
         if !self.one_in(4)
             && let Some(map) = self.flushing.take()
         {
+            if self.one_in(20) {
+                self.store.workload.count("tables.excess_runs");
+                self.excess_run_count = (self.store.executor.random() % 40) as usize + 1;
+            }
             self.store.files.borrow_mut().insert(self.table, map.clone());
             self.map = map;
             return Ok(!self.one_in(4));
@@ -173,8 +195,12 @@ impl Engine for MapEngine {
         Ok(self.flushing.is_none())
     }
 
+    fn has_finished_work(&self) -> bool {
+        self.flushing.is_some() || self.excess_run_count > 0
+    }
+
     fn excess_run_count(&self) -> usize {
-        0
+        self.excess_run_count
     }
 }
 
