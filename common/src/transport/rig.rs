@@ -47,8 +47,12 @@ impl Side {
     }
 
     pub(super) fn server_with(tls: &ServerTls, options: Options) -> Self {
-        let any_port = "127.0.0.1:0".parse().unwrap();
-        let (endpoint, events) = QuicEndpoint::server(any_port, tls, None, options).unwrap();
+        Self::server_on("127.0.0.1:0", tls, options)
+    }
+
+    pub(super) fn server_on(address: &str, tls: &ServerTls, options: Options) -> Self {
+        let address = address.parse().unwrap();
+        let (endpoint, events) = QuicEndpoint::server(address, tls, None, options).unwrap();
         Self { endpoint, events }
     }
 

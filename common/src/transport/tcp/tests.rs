@@ -26,18 +26,14 @@ fn patient() -> Options {
 }
 
 fn listening_with(tls: &ServerTls, options: &Options) -> Side {
-    let sides = core::iter::repeat_with(|| Side::server_with(tls, options.clone()));
-    sides.take(100).find(|side| side.endpoint.listen_tcp(usize::MAX).is_ok()).unwrap()
+    listening_on("127.0.0.1:0", tls, options, usize::MAX)
 }
 
-/// A server that sees its peers come from another host, 127.0.0.1.
-fn listening_elsewhere(certificates: &Certificates, options: &Options, sockets_max: usize) -> Side {
-    let sides = core::iter::repeat_with(|| {
-        let (any_port, tls) = ("127.0.0.2:0".parse().unwrap(), certificates.server());
-        let (endpoint, events) =
-            QuicEndpoint::server(any_port, &tls, None, options.clone()).unwrap();
-        Side { endpoint, events }
-    });
+/// A server there sees its peers come from another host, 127.0.0.1.
+const ELSEWHERE: &str = "127.0.0.2:0";
+
+fn listening_on(address: &str, tls: &ServerTls, options: &Options, sockets_max: usize) -> Side {
+    let sides = core::iter::repeat_with(|| Side::server_on(address, tls, options.clone()));
     sides.take(100).find(|side| side.endpoint.listen_tcp(sockets_max).is_ok()).unwrap()
 }
 
@@ -569,7 +565,7 @@ async fn links_of_nodes_and_connections_of_clients_move_apart() {
         (NetworkThreads::overflow(), FIXED_CONNECTIONS_MAX, None),
     ] {
         let (certificates, threads) = (Certificates::new(), threads.unwrap());
-        let server = &mut listening_elsewhere(&certificates, &patient(), usize::MAX);
+        let server = &mut listening_on(ELSEWHERE, &certificates.server(), &patient(), usize::MAX);
         let client = &mut Side::client(&certificates, patient());
         server.endpoint.use_threads(&threads);
         server
@@ -599,7 +595,7 @@ async fn a_full_endpoint_takes_a_nodes_next_connection() {
     for (over, connections_max, sockets_max) in limits {
         let (certificates, options) =
             (Certificates::new(), Options { connections_max, ..patient() });
-        let mut server = listening_elsewhere(&certificates, &options, sockets_max);
+        let mut server = listening_on(ELSEWHERE, &certificates.server(), &options, sockets_max);
         let mut node = Side::client(&certificates, patient());
         dial(&mut node, over, server.address()).await.unwrap();
         let first = server.opened().await;

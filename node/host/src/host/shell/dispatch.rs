@@ -46,16 +46,7 @@ impl Shell {
         self.machine.freeze_clocks();
         for _ in 0..CLIENT_EVENTS_PER_TURN {
             match self.client_queue.pop_front() {
-                Some(ClientEvent::Frames(mut received)) => {
-                    while let Some((id, frame, decoded)) = received.next() {
-                        self.handle_frame(id, &frame, decoded);
-                        // A small request can take long, so the clock is read after each.
-                        if received.has_frames() && phase.is_over() {
-                            self.client_queue.push_front(ClientEvent::Frames(received));
-                            break;
-                        }
-                    }
-                }
+                Some(ClientEvent::Frames(received)) => self.take_client_frames(received, &phase),
                 Some(ClientEvent::Closed(id, reason)) => self.handle_closed(id, &reason),
                 None => {}
             }
@@ -64,6 +55,17 @@ impl Shell {
             }
         }
         self.machine.resume_clocks();
+    }
+
+    /// Those that the phase has no time for return to the queue's front.
+    fn take_client_frames(&mut self, mut received: Received, phase: &Phase) {
+        while let Some((id, frame, decoded)) = received.next() {
+            self.handle_frame(id, &frame, decoded);
+            // A small request can take long, so the clock is read after each.
+            if received.has_frames() && phase.is_over() {
+                return self.client_queue.push_front(ClientEvent::Frames(received));
+            }
+        }
     }
 
     /// A client's event is only queued.
