@@ -18,7 +18,6 @@ const RESERVATIONS_MAX: usize = 16;
 /// Once a limit is reached, small charges draw on a reserve. So neither a large request nor stalled pulls hold
 /// up small calls, watermarks and single changes.
 const RESERVE_BYTES: usize = 16 << 20;
-pub(super) const SMALL_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Counts>);
@@ -27,6 +26,7 @@ struct Counts {
     /// Of the node, and of one connection.
     used: [Arc<AtomicUsize>; 2],
     node_bytes_max: usize,
+    small_bytes_max: usize,
     /// The part of the node's count that was drawn on the reserve.
     drawn_bytes: Arc<AtomicUsize>,
     shortage: Arc<Shortage>,
@@ -53,11 +53,16 @@ struct Charged {
 }
 
 impl Budget {
-    pub(super) fn new(node_bytes_max: usize, shortage: Arc<Shortage>) -> Self {
+    pub(super) fn new(
+        node_bytes_max: usize,
+        small_bytes_max: usize,
+        shortage: Arc<Shortage>,
+    ) -> Self {
         Self(
             Counts {
                 used: <_>::default(),
                 node_bytes_max,
+                small_bytes_max,
                 drawn_bytes: Arc::default(),
                 shortage,
                 backlog: <_>::default(),
@@ -71,6 +76,7 @@ impl Budget {
         Self(Arc::new(Counts {
             used: [self.0.used[0].clone(), Arc::default()],
             node_bytes_max: self.0.node_bytes_max,
+            small_bytes_max: self.0.small_bytes_max,
             drawn_bytes: self.0.drawn_bytes.clone(),
             shortage: self.0.shortage.clone(),
             backlog: Backlog::default(),
@@ -85,7 +91,7 @@ impl Budget {
 
     /// Leaves `own_bytes` uncounted.
     fn check_besides(&self, charge_bytes: usize, own_bytes: usize) -> Result<()> {
-        if charge_bytes <= SMALL_BYTES_MAX && self.0.drawn_bytes.load(Relaxed) < RESERVE_BYTES {
+        if self.is_small(charge_bytes) && self.0.drawn_bytes.load(Relaxed) < RESERVE_BYTES {
             return Ok(());
         }
         self.check_within(self.0.node_bytes_max.saturating_add(own_bytes))?;
@@ -93,6 +99,10 @@ impl Budget {
             return Err(overloaded(CONNECTION_BYTES_MAX));
         }
         Ok(())
+    }
+
+    pub(super) fn is_small(&self, charge_bytes: usize) -> bool {
+        charge_bytes <= self.0.small_bytes_max
     }
 
     fn is_full(&self) -> bool {
@@ -159,7 +169,7 @@ impl Charge {
 
     fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
-        if self.bytes <= SMALL_BYTES_MAX && self.budget.is_full() {
+        if self.budget.is_small(self.bytes) && self.budget.is_full() {
             self.drawn_bytes += bytes;
             self.budget.0.drawn_bytes.fetch_add(bytes, Relaxed);
         }
@@ -230,7 +240,7 @@ fn overloaded(limit: usize) -> Error {
 
 #[test]
 fn results_count_once_for_each_call_and_until_it_ends() {
-    let budget = Budget::new(usize::MAX, Arc::default());
+    let budget = Budget::new(usize::MAX, 64 << 10, Arc::default());
     let [first, second] = [(); 2].map(|()| budget.charge(0).meter(Arc::new(api::Unrestricted)));
     for _attempt in 0..2 {
         first.reserve(CONNECTION_BYTES_MAX).unwrap();
@@ -249,13 +259,13 @@ fn results_count_once_for_each_call_and_until_it_ends() {
 
 #[test]
 fn small_calls_pass_a_large_one_up_to_their_own_limit() {
-    let budget = Budget::new(1 << 20, Arc::default());
+    let budget = Budget::new(1 << 20, 64 << 10, Arc::default());
     let _large = budget.for_connection().charge(100 << 20);
     let call = |bytes| {
         let mut charge = budget.for_connection().charge(0);
         charge.try_add(bytes).and_then(|()| charge.try_add(bytes)).map(|()| charge).ok()
     };
-    assert!(call(SMALL_BYTES_MAX).is_none());
+    assert!(call(64 << 10).is_none());
     let mut small =
         Vec::from_iter(core::iter::from_fn(|| call(1024).map(|_| budget.attach(vec![0; 4096]))));
     assert_eq!(small.len(), RESERVE_BYTES / 4096, "their unsent responses count");
@@ -265,7 +275,7 @@ fn small_calls_pass_a_large_one_up_to_their_own_limit() {
 
 #[test]
 fn small_charges_within_the_limit_leave_the_reserve_alone() {
-    let budget = Budget::new(2 * RESERVE_BYTES, Arc::default());
+    let budget = Budget::new(2 * RESERVE_BYTES, 64 << 10, Arc::default());
     let passed = core::iter::from_fn(|| budget.check(4096).ok().map(|()| budget.charge(4096)));
     assert_eq!(Vec::from_iter(passed).len(), 3 * RESERVE_BYTES / 4096);
 }

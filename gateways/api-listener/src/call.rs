@@ -19,7 +19,7 @@ use millrace_client::{Code, Error, Result};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::budget::{Budget, Charge, SMALL_BYTES_MAX};
+use crate::budget::{Budget, Charge};
 use crate::framing::Framing;
 use crate::http::{Served, Socket, discard_body, serve_calls};
 use crate::login::{Authenticator, Direction, Login, LoginError};
@@ -291,7 +291,7 @@ impl Connection {
             let held = held.clone();
             async move {
                 let (login, budget, service, ..) = &*held;
-                if message.len() > SMALL_BYTES_MAX {
+                if !budget.is_small(message.len()) {
                     service.check_memory_for_pull()?;
                 }
                 while budget.check(message.len()).is_err() {

@@ -22,6 +22,9 @@ pub(crate) const PULLS_MAX: usize = 1024;
 const SHORT_PULL_BYTES_MAX: usize = 2 << 20;
 /// The full size of each of the API's three shares of the memory budget.
 const SHARE_BYTES: usize = 512 << 20;
+/// The largest charges that may draw on a budget's reserve: of a call, and of a pull's response.
+const SMALL_CALL_BYTES: usize = 64 << 10;
+const SMALL_RESPONSE_BYTES: usize = 8 << 10;
 pub(crate) const HEALTH_PATH: &str = "/grpc.health.v1.Health/";
 pub(crate) const REFLECTION_PATH: &str = "/grpc.reflection.";
 const STANDARD_REQUEST_BYTES_MAX: usize = 4096;
@@ -54,9 +57,9 @@ impl Service {
             knobs: knobs.clone(),
             schema: Schema::default(),
             standard_services: TowerToHyperService::new(standard_services(&availability)?),
-            budget: Budget::new(bytes_max, Arc::default()),
-            pull_budget: Budget::new(bytes_max, of_pulls.clone()),
-            version_budget: Budget::new(bytes_max, of_pulls),
+            budget: Budget::new(bytes_max, SMALL_CALL_BYTES, Arc::default()),
+            pull_budget: Budget::new(bytes_max, SMALL_RESPONSE_BYTES, of_pulls.clone()),
+            version_budget: Budget::new(bytes_max, 0, of_pulls),
             process: ProcessMemory::new(probe),
             pulls: Semaphore::new(PULLS_MAX).into(),
             availability,

@@ -6,9 +6,8 @@ use crate::read::position_text;
 use crate::v1::{self, Event, ReadStreamRequest, ReadStreamResponse};
 use crate::{Caller, Gateway, Permission};
 
-/// What a read counts for until its response does: so much for each record, up to the maximum.
-const RECORD_BYTES: usize = 512;
-const READ_BYTES_MAX: usize = 512 << 10;
+/// What a read buffers before its response is counted. A low limit does not help: one record can be larger.
+const READ_BYTES: usize = 512 << 10;
 
 impl Gateway {
     pub async fn read_stream(
@@ -18,8 +17,7 @@ impl Gateway {
     ) -> Result<ReadStreamResponse> {
         let ReadStreamRequest { stream: name, offset, limit, reverse } = request;
         caller.require(Permission::Read(&name))?;
-        let records_max = limit.unwrap_or(u32::MAX) as usize;
-        caller.reserve(READ_BYTES_MAX.min(records_max.saturating_mul(RECORD_BYTES)))?;
+        caller.reserve(READ_BYTES)?;
         let options = if reverse { ReadOptions::new().reverse() } else { ReadOptions::new() };
         let options = offset.map_or(options, |offset| options.offset(Offset(offset)));
         let options = limit.map_or(options, |limit| options.limit(limit.into()));
