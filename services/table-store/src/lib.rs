@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
-mod snapshot;
+mod files;
 mod sort;
 
 use std::cell::RefCell;
@@ -29,10 +29,12 @@ use common::{Code, StreamId, Version};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, InternalValue, SeqNo,
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, InternalValue, SeqNo,
     SequenceNumberCounter, ValueType,
 };
 use tables::{Engine, Entries, Snapshot, Store, Write};
+
+use self::files::Files;
 
 /// The name that released `--log` filters select.
 const LOG_TARGET: &str = "millrace_host::table_store";
@@ -68,7 +70,7 @@ struct DiskEngine {
     store: DiskStore,
     table: StreamId,
     /// `None` only after `clear` has failed.
-    tree: Option<AnyTree>,
+    open: Option<(AnyTree, Files)>,
     sequence: SequenceNumberCounter,
     flushing: Job,
     /// What `flushing` stores.
@@ -78,9 +80,9 @@ struct DiskEngine {
     empty_ranges: RefCell<EmptyRanges>,
 }
 
-/// Background work that returns whether it has changed the tree. Dropping waits for it.
+/// Background work that returns the files if it has changed them. Dropping waits for it.
 #[derive(Default)]
-struct Job(Option<JoinHandle<Result<bool, Error>>>);
+struct Job(Option<JoinHandle<Result<Option<Files>, Error>>>);
 
 impl DiskStore {
     pub fn new(node_directory: &Path, reserve_bytes: u64, memory: MemoryBudget) -> Self {
@@ -97,7 +99,7 @@ impl DiskStore {
         Ok(DiskEngine {
             store: self.clone(),
             table,
-            tree: Some(self.open_tree(table, &sequence)?),
+            open: Some(self.open_tree(table, &sequence)?),
             sequence,
             flushing: Job::default(),
             writes: Arc::default(),
@@ -111,7 +113,7 @@ impl DiskStore {
         &self,
         table: StreamId,
         sequence: &SequenceNumberCounter,
-    ) -> Result<AnyTree, Error> {
+    ) -> Result<(AnyTree, Files), Error> {
         let path = self.path(table);
         guarded(|| {
             fs::create_dir_all(&self.directory)?;
@@ -132,7 +134,8 @@ impl DiskStore {
                 .index_block_pinning_policy(PinningPolicy::all(false))
                 .open()?;
             sequence.fetch_max(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
-            Ok(tree)
+            let files = Files::of(&tree);
+            Ok((tree, files))
         })
     }
 
@@ -192,15 +195,32 @@ impl Store for DiskStore {
 
 impl DiskEngine {
     const fn tree(&self) -> &AnyTree {
-        self.tree.as_ref().expect("an engine is dropped after an error")
+        &self.open.as_ref().expect("an engine is dropped after an error").0
+    }
+
+    const fn files(&self) -> &Files {
+        &self.open.as_ref().expect("an engine is dropped after an error").1
+    }
+
+    /// Reads the files of the jobs that have finished from now on. Returns the outdated lists.
+    fn take_results(&mut self) -> Result<Vec<Files>, Error> {
+        let results = [self.flushing.take_result()?, self.compacting.take_result()?];
+        let mut results = Vec::from_iter(results.into_iter().flatten());
+        let (_, current) = self.open.as_mut().expect("an engine is dropped after an error");
+        for files in &mut results {
+            if files.number > current.number {
+                std::mem::swap(files, current);
+            }
+        }
+        Ok(results)
     }
 
     /// Excess runs need the space for their merge.
     fn has_room(&self) -> Result<bool, Error> {
-        let run_count = self.tree().l0_run_count();
+        let Files { first_level_run_count: run_count, bytes, .. } = *self.files();
         Ok(run_count <= FIRST_LEVEL_RUNS_UNTHROTTLED
             || (run_count <= FIRST_LEVEL_RUNS_MAX
-                && self.store.free_bytes()? >= EXCESS_BYTES_MAX.min(2 * self.tree().disk_space())))
+                && self.store.free_bytes()? >= EXCESS_BYTES_MAX.min(2 * bytes)))
     }
 
     fn scan(
@@ -208,22 +228,11 @@ impl DiskEngine {
         keys: Range<Vec<u8>>,
         is_reverse: bool,
     ) -> impl Iterator<Item = Result<Scanned<(Bytes, Bytes)>, Error>> {
-        let mut entries = guarded(|| Ok(self.tree().range(keys, SeqNo::MAX, None)));
-        let mut next = move || {
-            let entries = entries.as_mut().map_err(|error| error.clone())?;
-            let entry = guarded(|| {
-                if is_reverse { entries.next_back() } else { entries.next() }
-                    .map(Guard::into_inner)
-                    .transpose()
-            })?;
-            Ok(entry.map(|(key, value)| {
-                let key = Bytes::copy_from_slice(&key);
-                Scanned::Key(key.clone(), Some((key, Bytes::copy_from_slice(&value))))
-            }))
-        };
+        let entries = self.files().range(keys.start, keys.end, is_reverse);
+        let mut entries = entries.map(|entry| entry.map(|of| Scanned::Key(of.0.clone(), Some(of))));
         let steps = std::iter::repeat_with(move || {
             let began = Instant::now();
-            let entry = next().transpose();
+            let entry = entries.next();
             let count = if began.elapsed() > SLOW_STEP { DELETED_ROWS_MIN } else { 0 };
             [Some(Ok(Scanned::Deleted(count))), entry]
         });
@@ -233,7 +242,7 @@ impl DiskEngine {
 
 impl Engine for DiskEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(guarded(|| self.tree().get(key, SeqNo::MAX))?.as_deref().map(Bytes::copy_from_slice))
+        self.files().get(key)
     }
 
     fn range(&self, begin: Vec<u8>, end: Vec<u8>, is_reverse: bool) -> Entries<'_> {
@@ -262,19 +271,20 @@ impl Engine for DiskEngine {
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot> {
-        snapshot::take(self.tree())
+        Box::new(self.files().clone())
     }
 
     fn clear(&mut self) -> Result<(), Error> {
-        (self.flushing, self.compacting, self.tree) = Default::default();
+        (self.flushing, self.compacting, self.open) = Default::default();
         guarded(|| Ok(self.store.try_remove(self.table)?))?;
-        self.tree = Some(self.store.open_tree(self.table, &self.sequence)?);
+        self.open = Some(self.store.open_tree(self.table, &self.sequence)?);
         Ok(())
     }
 
     /// Snapshots keep their own files, so compactions keep only the newest values.
     fn poll(&mut self) -> Result<bool, Error> {
-        self.may_need_compaction |= self.flushing.take_result()? | self.compacting.take_result()?;
+        let outdated = self.take_results()?;
+        self.may_need_compaction |= !outdated.is_empty();
         if self.flushing.0.is_none() {
             // Not earlier, or a scan during the flush could find their range empty again.
             for write in std::mem::take(&mut self.writes).iter().filter(|of| of.value().is_some()) {
@@ -283,10 +293,12 @@ impl Engine for DiskEngine {
         }
         if self.compacting.0.is_none()
             && std::mem::take(&mut self.may_need_compaction)
-            && (self.tree().l0_run_count() >= FIRST_LEVEL_RUNS_UNTHROTTLED
+            && (self.files().first_level_run_count >= FIRST_LEVEL_RUNS_UNTHROTTLED
                 || self.store.free_bytes()? >= MERGE_FREE_BYTES_MIN)
         {
             self.compacting = Job::start(self.tree(), |tree| {
+                // Deleting large files takes too long for the readers' thread.
+                drop(outdated);
                 let before = tree.current_version().id();
                 tree.compact(
                     Arc::new(Leveled::default().with_l0_threshold(FIRST_LEVEL_RUNS)),
@@ -303,7 +315,7 @@ impl Engine for DiskEngine {
     }
 
     fn excess_run_count(&self) -> usize {
-        let run_count = self.tree.as_ref().map_or(0, AbstractTree::l0_run_count);
+        let run_count = self.open.as_ref().map_or(0, |(_, files)| files.first_level_run_count);
         run_count.saturating_sub(FIRST_LEVEL_RUNS_UNTHROTTLED)
     }
 }
@@ -315,17 +327,18 @@ impl Job {
     ) -> Result<Self, Error> {
         let (tree, thread) =
             (tree.clone(), std::thread::Builder::new().name("table-files".to_owned()));
-        guarded(|| Ok(Self(Some(thread.spawn(move || guarded(|| work(&tree)))?))))
+        let run = move || guarded(|| Ok(work(&tree)?.then(|| Files::of(&tree))));
+        guarded(|| Ok(Self(Some(thread.spawn(run)?))))
     }
 
     fn has_finished(&self) -> bool {
         self.0.as_ref().is_some_and(JoinHandle::is_finished)
     }
 
-    fn take_result(&mut self) -> Result<bool, Error> {
+    fn take_result(&mut self) -> Result<Option<Files>, Error> {
         self.0
             .take_if(|thread| thread.is_finished())
-            .map_or(Ok(false), |thread| thread.join().expect("its panics are caught"))
+            .map_or(Ok(None), |thread| thread.join().expect("its panics are caught"))
     }
 }
 
@@ -431,6 +444,27 @@ mod tests {
             }
         }
         assert_eq!(engine.get(b"k"), Ok(Some((FIRST_LEVEL_RUNS_MAX - 1).to_string().into())));
+    }
+
+    /// The tree holds this lock while it syncs the end of a merge.
+    #[test]
+    fn reads_and_polls_do_not_wait_for_the_trees_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED);
+        let mut engine = store.open_engine(TABLE).unwrap();
+        put(&mut engine, "kold".into());
+        let tree = engine.tree().clone();
+        let lock = tree.get_version_history_lock();
+        let snapshot = engine.snapshot();
+        engine.write(vec![Write { bytes: "knew".into(), key_length: 1 }]).unwrap();
+        let old = [Ok(("k".into(), "old".into()))];
+        assert_eq!((engine.poll(), engine.excess_run_count()), (Ok(false), 0));
+        assert_eq!(engine.get(b"k"), Ok(Some("old".into())));
+        assert_eq!(Vec::from_iter(engine.range("a".into(), "z".into(), false)), old);
+        drop(lock);
+        while !engine.poll().unwrap() {}
+        assert_eq!(engine.get(b"k"), Ok(Some("new".into())));
+        assert_eq!(Vec::from_iter(snapshot.range("a".into(), "z".into(), false)), old);
     }
 
     #[test]
