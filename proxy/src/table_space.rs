@@ -30,6 +30,18 @@ pub struct SpaceReport {
     pub table_rates: BTreeMap<StreamId, u64>,
 }
 
+impl SpaceReport {
+    /// Each table gets the lowest rate that a server has asked for.
+    pub fn of_table_rates(rates: impl IntoIterator<Item = (StreamId, u64)>) -> Self {
+        let mut report = Self::default();
+        for (table, rate) in rates {
+            let lowest = report.table_rates.entry(table).or_insert(rate);
+            *lowest = rate.min(*lowest);
+        }
+        report
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TableSpace {
     report: SpaceReport,

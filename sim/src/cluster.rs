@@ -20,6 +20,7 @@ use sequencer::leader::Topology;
 use crate::archive::Reads;
 use crate::costs::{Costs, Preparing};
 use crate::identities::{CopyFile, Identities};
+use crate::lags::TableLags;
 use crate::process::{Effect, Input, Process, Spawn, Step, TimerKey};
 use crate::register::PROBE;
 pub use crate::released::cluster::{Cluster, Member};
@@ -55,6 +56,7 @@ pub struct NodeProcess {
     lookups: Option<Inbox>,
     copy_file: Option<CopyFile>,
     costs: Costs,
+    table_lags: TableLags,
     preparing: Preparing,
     /// The main thread's time that the world has not charged yet.
     busy_ns: u64,
@@ -153,6 +155,7 @@ impl Spawn for Spawner {
                     lookups,
                     copy_file,
                     costs,
+                    table_lags: self.shared.borrow().table_lags.clone(),
                     ..NodeProcess::new(node, knobs)
                 },
                 None,
@@ -210,6 +213,7 @@ impl NodeProcess {
             lookups: None,
             copy_file: None,
             costs: Costs::default(),
+            table_lags: TableLags::default(),
             preparing: Preparing::default(),
             busy_ns: 0,
         }
@@ -252,7 +256,18 @@ impl NodeProcess {
             let lookup = (envelope.from, (**read).clone());
             return inbox.lock().expect("a run has one thread").push((step.me.node, lookup));
         }
-        let Self { node, knobs, out, jobs, catalog_file, costs, preparing, busy_ns, .. } = self;
+        let Self {
+            node,
+            knobs,
+            out,
+            jobs,
+            catalog_file,
+            costs,
+            table_lags,
+            preparing,
+            busy_ns,
+            ..
+        } = self;
         let armed_at =
             preparing.next_done_at().filter(|_| !matches!(input, Input::Timer(PREPARED_TIMER)));
         // At about one step in sixty.
@@ -321,7 +336,7 @@ impl NodeProcess {
                 is_timer_armed = false;
             }
             Input::Timer(TimerKey { role, epoch, timer }) => {
-                if let Some(report) = costs.lag_report(node) {
+                if let Some(report) = costs.lag_report(node).or_else(|| table_lags.report()) {
                     step_node(node, &mut s, NodeInput::Space(report));
                 }
                 step_node(node, &mut s, NodeInput::Timer(node::TimerKey { role, epoch, timer }));

@@ -34,7 +34,7 @@ impl Costs {
     pub(crate) fn lag_report(self, node: &Node) -> Option<SpaceReport> {
         let rate = self.table_rate?;
         let table = node::internal::catalog(node)?.catalog.find(BULK_TABLE)?;
-        Some(SpaceReport { table_rates: [(table, rate)].into(), ..SpaceReport::default() })
+        Some(SpaceReport::of_table_rates([(table, rate)]))
     }
 
     /// The main thread's time for a message whose records no other thread has checked.

@@ -20,6 +20,7 @@ pub mod harness;
 mod identities;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod lags;
 pub mod layout;
 pub mod network;
 pub mod observe;

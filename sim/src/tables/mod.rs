@@ -43,6 +43,7 @@ use millrace_client::{Database, Error, Limits, PullOptions, Range, Result, Strea
 use self::consumers::Stored;
 use self::history::History;
 pub(crate) use self::load::Load;
+use crate::lags::TableLags;
 use crate::services::Promises;
 use crate::tasks::{Executor, Tasks, is_transient};
 use crate::workload::Shared;
@@ -62,6 +63,7 @@ pub(crate) struct Workload {
     tick: Duration,
     process_count: usize,
     has_damage: Rc<Cell<bool>>,
+    lags: TableLags,
     has_old_connections: bool,
     has_compaction_shares: bool,
     /// The processes that have reached each phase.
@@ -109,6 +111,7 @@ impl Workload {
             promises,
             tick,
             has_damage,
+            lags: run.table_lags.clone(),
             has_old_connections,
             has_compaction_shares,
             process_count,

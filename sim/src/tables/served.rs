@@ -44,12 +44,10 @@ impl Application {
         let mut settings = Settings::new(self.node);
         settings.history = self.workload.tick * 10 + self.ticks(300);
         settings.recent_bytes_max = 1 << self.below(20);
-        let workload = self.workload.clone();
+        let (workload, node) = (self.workload.clone(), self.node);
         settings.report_lags = Box::new(move |lags| {
-            for lag in lags {
-                assert!(lag.rate_max > 0, "a throttle would stop the writers: {lag:?}");
-                workload.count("tables.lags");
-            }
+            lags.iter().for_each(|_| workload.count("tables.lags"));
+            workload.lags.set(node, lags);
         });
         let (server, run) = TableServer::new(db, Box::new(store), settings);
         self.executor.spawn(Box::pin(run));

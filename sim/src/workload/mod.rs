@@ -170,6 +170,7 @@ pub struct Shared {
     pub may_rot: bool,
     /// A log server has reported damage, and its disk has really been harmed.
     pub(crate) has_damage: Rc<Cell<bool>>,
+    pub(crate) table_lags: crate::lags::TableLags,
     /// Operations that are left out: the client, and its how manieth.
     pub skipped: BTreeSet<(u64, u64)>,
     /// How many operations each client has begun.
@@ -274,6 +275,7 @@ impl Shared {
             newest: Version::ZERO,
             may_rot: false,
             has_damage: Rc::default(),
+            table_lags: Default::default(),
             seed: 0,
             skipped: BTreeSet::new(),
             begun: BTreeMap::new(),

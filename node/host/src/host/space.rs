@@ -12,18 +12,14 @@ use crate::health::Overview;
 
 pub(super) fn for_proxies(cluster: &Overview) -> SpaceReport {
     let retention = cluster.live().filter_map(|node| node.retention.as_ref());
-    let mut table_rates = BTreeMap::new();
-    for table in cluster.live().flat_map(|node| &node.lagging_tables) {
-        let lowest = table_rates.entry(StreamId(table.stream)).or_insert(u64::MAX);
-        *lowest = table.rate_max.min(*lowest);
-    }
+    let lagging = cluster.live().flat_map(|node| &node.lagging_tables);
     SpaceReport {
-        table_rates,
         full_logs: log_servers(cluster)
             .filter(|node| is_full(node))
             .filter_map(free_bytes)
             .collect(),
         full_tables: retention.flat_map(|of| &of.full_tables).copied().map(StreamId).collect(),
+        ..SpaceReport::of_table_rates(lagging.map(|of| (StreamId(of.stream), of.rate_max)))
     }
 }
 
