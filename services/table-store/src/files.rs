@@ -31,12 +31,14 @@ pub(crate) struct Files {
 impl Files {
     /// Waits for the tree's lock.
     pub(crate) fn of(tree: &AnyTree) -> Self {
+        // A job may change the tree between these, and `number` must be of the older list.
         let version = tree.current_version();
         let scanned = tree.get_version_history_lock().latest_version();
         Self {
             number: version.id(),
             first_level_run_count: version.l0().run_count(),
             bytes: version.iter_levels().map(|level| level.size()).sum(),
+            // As lsm-tree's private `get_internal_entry_from_tables`, so compare them at an upgrade.
             get: Arc::new(move |key| {
                 let hash = Builder::get_hash(key);
                 let newest_first = version.iter_levels().flat_map(|level| level.iter());

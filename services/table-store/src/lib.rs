@@ -291,14 +291,16 @@ impl Engine for DiskEngine {
                 self.empty_ranges.get_mut().note_put(write.key());
             }
         }
-        if self.compacting.0.is_none()
-            && std::mem::take(&mut self.may_need_compaction)
-            && (self.files().first_level_run_count >= FIRST_LEVEL_RUNS_UNTHROTTLED
-                || self.store.free_bytes()? >= MERGE_FREE_BYTES_MIN)
-        {
-            self.compacting = Job::start(self.tree(), |tree| {
+        if self.compacting.0.is_none() && std::mem::take(&mut self.may_need_compaction) {
+            let store = self.store.clone();
+            self.compacting = Job::start(self.tree(), move |tree| {
                 // Deleting large files takes too long for the readers' thread.
                 drop(outdated);
+                if tree.l0_run_count() < FIRST_LEVEL_RUNS_UNTHROTTLED
+                    && store.free_bytes().is_ok_and(|free| free < MERGE_FREE_BYTES_MIN)
+                {
+                    return Ok(false);
+                }
                 let before = tree.current_version().id();
                 tree.compact(
                     Arc::new(Leveled::default().with_l0_threshold(FIRST_LEVEL_RUNS)),
