@@ -147,26 +147,23 @@ impl Spawn for Spawner {
         if let Some(auditor) = &self.shared.borrow().auditor {
             auditor.configure(me, &mut knobs);
         }
-        let Some(archive) = self.shared.borrow().archive.clone() else {
-            let costs = self.shared.borrow().costs.unwrap_or_default();
-            return RunProcess::Node(
-                NodeProcess {
-                    catalog_file,
-                    lookups,
-                    copy_file,
-                    costs,
-                    table_lags: self.shared.borrow().table_lags.clone(),
-                    ..NodeProcess::new(node, knobs)
-                },
-                None,
-            );
+        let shared = self.shared.borrow();
+        let process = |node, knobs| NodeProcess {
+            catalog_file,
+            lookups,
+            copy_file,
+            costs: shared.costs.unwrap_or_default(),
+            table_lags: shared.table_lags.clone(),
+            ..NodeProcess::new(node, knobs)
+        };
+        let Some(archive) = shared.archive.clone() else {
+            return RunProcess::Node(process(node, knobs), None);
         };
         let budget_bytes = rng
             .pick(&[None, Some(0), Some(1), Some(2), Some(4)])
             .map(|of| of * knobs.segment_bytes);
         let reads = Reads::new(archive, me.node, rng);
-        let process = NodeProcess::new(node.with_archive(budget_bytes), knobs);
-        RunProcess::Node(NodeProcess { catalog_file, lookups, copy_file, ..process }, Some(reads))
+        RunProcess::Node(process(node.with_archive(budget_bytes), knobs), Some(reads))
     }
 }
 
