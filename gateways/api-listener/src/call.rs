@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::budget::{Budget, Charge};
-use crate::framing::Framing;
+use crate::framing::{Framing, OVERHEAD_BYTES_MAX};
 use crate::http::{Served, Socket, discard_body, serve_calls};
 use crate::login::{Authenticator, Direction, Login, LoginError};
 use crate::response::{self, Messages};
@@ -216,7 +216,7 @@ impl Connection {
         // The outcome of a write must reach its caller.
         if reads || method == Method::ListStreams {
             drop(caller);
-            self.budget.check(message.len())?;
+            self.budget.check(message.len() + OVERHEAD_BYTES_MAX)?;
         }
         if reads {
             admit(login.as_deref(), Direction::Read, &message).await?;
@@ -291,10 +291,11 @@ impl Connection {
             let held = held.clone();
             async move {
                 let (login, budget, service, ..) = &*held;
-                if !budget.is_small(message.len()) {
+                let framed_bytes = message.len() + OVERHEAD_BYTES_MAX;
+                if !budget.is_small(framed_bytes) {
                     service.check_memory_for_pull()?;
                 }
-                while budget.check(message.len()).is_err() {
+                while budget.check(framed_bytes).is_err() {
                     sleep(BUDGET_POLL_INTERVAL).await;
                 }
                 throttle(login.as_deref(), Direction::Read, Duration::MAX).await?;

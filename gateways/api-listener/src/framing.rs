@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep_until};
 
 pub(super) const GRPC_ENCODING: &str = "grpc-encoding";
 /// A smaller response fits one packet anyway.
+/// What a frame adds to its message at most.
+pub(super) const OVERHEAD_BYTES_MAX: usize = 5;
 const GZIP_BYTES_MIN: usize = 1024;
 
 #[derive(Clone, Copy)]
