@@ -9,7 +9,7 @@ use millrace_client::gateway::StoredKey;
 use millrace_client::{Bytes, Code, Range, Table, Transaction};
 
 use super::catalog::Entry;
-use super::json::{decode_row, encode_key, encode_row};
+use super::json::{decode_row, encode_row};
 use super::lookup::{distinct, stored_rows};
 use super::{Definition, Key, Selection, padding};
 use crate::error::{Result, check_limit};
@@ -109,8 +109,15 @@ impl Relation {
         }
         let mut page_rows = wanted_count.clamp(1, PAGE_ROWS_MAX / 16);
         for (first, last) in ranges {
-            let mut own = self.writes_between(&first, &last)?;
-            let mut rest = self.range(&first, &last);
+            let [first, last] = match table.schema.source {
+                Some(_) => padding::widen(table, &first, &last),
+                None => [first, last],
+            };
+            let (first, last) = (table.stored_prefix(&first)?, table.stored_prefix(&last)?);
+            let mut rest = Range::starting_at(&first[..]).through_prefix(&last[..]);
+            let own = self.writes.range(first..);
+            let mut own =
+                Vec::from_iter(own.take_while(|(key, _)| **key <= last || key.starts_with(&last)));
             match is_reverse {
                 true => rest = rest.reverse(),
                 false => own.reverse(),
@@ -165,7 +172,8 @@ impl Relation {
             return Ok(());
         }
         for [first, end] in padding::displaced(table, &last, fixed_count) {
-            let range = Range::between(self.encode(&first), self.encode(&end));
+            let range =
+                Range::between(&table.stored_prefix(&first)?[..], &table.stored_prefix(&end)?[..]);
             if !self.stored_page(tx, &range, 1).await?.0.is_empty() {
                 return Err(padding::unordered());
             }
@@ -258,31 +266,6 @@ impl Relation {
         check_limit("bytes that a transaction writes", self.written_bytes, TRANSACTION_BYTES_MAX)?;
         self.memory
             .grow_to(ROW_COPIES * self.written_bytes + ROW_OVERHEAD_BYTES * self.writes.len())
-    }
-
-    fn range(&self, first: &[Value], last: &[Value]) -> Range {
-        let [first, last] = match self.definition.schema.source {
-            Some(_) => padding::widen(&self.definition, first, last).map(|of| self.encode(&of)),
-            None => [first, last].map(|key| self.encode(key)),
-        };
-        Range::starting_at(first).through_prefix(last)
-    }
-
-    fn encode(&self, key: &[Value]) -> Vec<u8> {
-        encode_key(&self.definition, key)
-    }
-
-    fn writes_between(
-        &self,
-        first: &[Value],
-        last: &[Value],
-    ) -> Result<Vec<(&StoredKey, &Option<Bytes>)>> {
-        if self.writes.len() == 0 {
-            return Ok(Vec::new());
-        }
-        let last = self.definition.stored_prefix(last)?;
-        let later = self.writes.range(self.definition.stored_prefix(first)?..);
-        Ok(later.take_while(|(key, _)| **key <= last || key.starts_with(&last)).collect())
     }
 
     /// `None` if none of its stored rows count.
