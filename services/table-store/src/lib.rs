@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
+mod cancel;
 mod files;
 mod sort;
 
@@ -34,6 +35,7 @@ use lsm_tree::{
 };
 use tables::{Engine, Entries, Snapshot, Store, Write};
 
+use self::cancel::Cancellation;
 use self::files::Files;
 
 /// The name that released `--log` filters select.
@@ -76,6 +78,7 @@ struct DiskEngine {
     /// What `flushing` stores.
     writes: Arc<[Write]>,
     compacting: Job,
+    cancellation: Cancellation,
     may_need_compaction: bool,
     empty_ranges: RefCell<EmptyRanges>,
 }
@@ -96,14 +99,16 @@ impl DiskStore {
 
     fn open_engine(&self, table: StreamId) -> Result<DiskEngine, Error> {
         let sequence = SequenceNumberCounter::default();
+        let cancellation = Cancellation::default();
         Ok(DiskEngine {
             store: self.clone(),
             table,
-            open: Some(self.open_tree(table, &sequence)?),
+            open: Some(self.open_tree(table, &sequence, &cancellation)?),
             sequence,
             flushing: Job::default(),
             writes: Arc::default(),
             compacting: Job::default(),
+            cancellation,
             may_need_compaction: true,
             empty_ranges: RefCell::default(),
         })
@@ -113,6 +118,7 @@ impl DiskStore {
         &self,
         table: StreamId,
         sequence: &SequenceNumberCounter,
+        cancellation: &Cancellation,
     ) -> Result<(AnyTree, Files), Error> {
         let path = self.path(table);
         guarded(|| {
@@ -132,6 +138,7 @@ impl DiskStore {
                 .index_block_partitioning_policy(PinningPolicy::all(true))
                 .filter_block_pinning_policy(PinningPolicy::all(false))
                 .index_block_pinning_policy(PinningPolicy::all(false))
+                .with_compaction_filter_factory(Some(Arc::new(cancellation.clone())))
                 .open()?;
             sequence.fetch_max(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
             let files = Files::of(&tree);
@@ -275,9 +282,10 @@ impl Engine for DiskEngine {
     }
 
     fn clear(&mut self) -> Result<(), Error> {
+        std::mem::take(&mut self.cancellation).cancel();
         (self.flushing, self.compacting, self.open) = Default::default();
         guarded(|| Ok(self.store.try_remove(self.table)?))?;
-        self.open = Some(self.store.open_tree(self.table, &self.sequence)?);
+        self.open = Some(self.store.open_tree(self.table, &self.sequence, &self.cancellation)?);
         Ok(())
     }
 
@@ -319,6 +327,12 @@ impl Engine for DiskEngine {
     fn excess_run_count(&self) -> usize {
         let run_count = self.open.as_ref().map_or(0, |(_, files)| files.first_level_run_count);
         run_count.saturating_sub(FIRST_LEVEL_RUNS_UNTHROTTLED)
+    }
+}
+
+impl Drop for DiskEngine {
+    fn drop(&mut self) {
+        self.cancellation.cancel();
     }
 }
 
@@ -467,6 +481,28 @@ mod tests {
         while !engine.poll().unwrap() {}
         assert_eq!(engine.get(b"k"), Ok(Some("new".into())));
         assert_eq!(Vec::from_iter(snapshot.range("a".into(), "z".into(), false)), old);
+    }
+
+    #[test]
+    fn dropping_or_clearing_an_engine_cancels_its_merge() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = DiskStore::new(directory.path(), 0, MemoryBudget::UNLIMITED);
+        let is_cancelled = |tree: AnyTree| {
+            tree.major_compact(u64::MAX, 0).is_err_and(|of| of.to_string().contains("cancelled"))
+        };
+        let mut engine = store.open_engine(TABLE).unwrap();
+        ["kold", "knew"].into_iter().for_each(|text| put(&mut engine, text.into()));
+        let tree = engine.tree().clone();
+        drop(engine);
+        assert!(is_cancelled(tree));
+
+        let mut engine = store.open_engine(TABLE).unwrap();
+        assert_eq!(engine.get(b"k"), Ok(Some("new".into())));
+        let before = engine.cancellation.clone();
+        engine.clear().unwrap();
+        assert!(before.is_cancelled());
+        ["kold", "knew"].into_iter().for_each(|text| put(&mut engine, text.into()));
+        assert!(!is_cancelled(engine.tree().clone()));
     }
 
     #[test]
