@@ -96,7 +96,12 @@ objects! {
 
     struct LaggingConsumer { consumer: String, stream: u64, stream_bytes: u64 }
 
-    struct LaggingTable { stream: u64 [summary], lag_ms: u64 [summary], rate_max: u64 [summary] }
+    struct LaggingTable {
+        stream: u64 [summary],
+        cause: String [summary],
+        lag_ms: u64 [summary],
+        rate_max: u64 [summary],
+    }
 
     struct Archive {
         enabled: bool [summary],

@@ -23,9 +23,18 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
     pub table: StreamId,
+    pub cause: LagCause,
     pub behind: Duration,
     /// The [cost](common::table::write_cost) that its writers may cause in a second.
     pub rate_max: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LagCause {
+    /// `behind` is how far the rows are behind the log.
+    Rows,
+    /// `behind` is how long the engine has had excess runs.
+    Merges,
 }
 
 #[derive(Debug, Default)]
@@ -83,8 +92,11 @@ impl LagMeter {
         let halvings = excess_run_count.div_ceil(RUNS_PER_HALVING).min(32);
         let rate_max =
             (self.capacity / slowdown.max((1_u64 << halvings) as f64)).max(RATE_MIN) as u64;
-        let behind = behind.max(now - self.excess_since.unwrap_or(now));
-        self.lagged_at.map(|_| Lag { table, behind, rate_max })
+        let (cause, behind) = match self.excess_since.filter(|_| behind < LAG_TARGET / 2) {
+            Some(since) => (LagCause::Merges, now - since),
+            None => (LagCause::Rows, behind),
+        };
+        self.lagged_at.map(|_| Lag { table, cause, behind, rate_max })
     }
 }
 
@@ -127,6 +139,7 @@ fn excess_runs_lower_the_rate_before_the_rows_lag() {
         let lag =
             meter.sample(StreamId(16), Duration::from_secs(second), Default::default(), excess)?;
         rate = lag.rate_max;
+        assert_eq!(lag.cause == LagCause::Merges, excess > 0);
         Some((lag.behind.as_secs(), rate / 1_000_000))
     });
     assert_eq!(

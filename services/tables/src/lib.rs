@@ -24,6 +24,6 @@ mod ttl;
 
 pub use engine::{Engine, Entries, Snapshot, Store, Write};
 pub use expiry::Expirer;
-pub use lag::Lag;
+pub use lag::{Lag, LagCause};
 pub use server::{Settings, TableServer};
 pub use ttl::TtlExpirer;

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use millrace_client::Limits;
 use status::{LaggingTable, Status};
 use table_store::DiskStore;
-use tables::{Lag, Settings, TableServer};
+use tables::{Lag, LagCause, Settings, TableServer};
 use tokio::sync::{oneshot, watch};
 
 use super::forwarded::{Forwarded, RUNNING_MAX, response};
@@ -70,6 +70,10 @@ impl Service for TableReads {
         let lags = self.lags.borrow();
         let tables = lags.iter().map(|of| LaggingTable {
             stream: of.table.0,
+            cause: match of.cause {
+                LagCause::Rows => "rows".into(),
+                LagCause::Merges => "merges".into(),
+            },
             lag_ms: of.behind.as_millis() as u64,
             rate_max: of.rate_max,
         });

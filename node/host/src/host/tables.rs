@@ -162,7 +162,12 @@ impl LargeCompactions {
             let rate_max = (self.cost_per_second? / 2).max(RATE_MIN);
             let lag_ms = task.offered_at.elapsed().as_millis() as u64;
             let has_grown = now.saturating_sub(first) > HUGE_BYTES.max(first / 2);
-            has_grown.then_some(LaggingTable { stream: table.0, lag_ms, rate_max })
+            has_grown.then(|| LaggingTable {
+                stream: table.0,
+                cause: "compaction".into(),
+                lag_ms,
+                rate_max,
+            })
         });
         lagging.collect()
     }

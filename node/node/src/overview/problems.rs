@@ -2,7 +2,7 @@
 
 use common::internal::MemoryBudget;
 use common::retention::CURSORS_MAX;
-use status::{LastError, Level, Problem, Retention, Status};
+use status::{LaggingTable, LastError, Level, Problem, Retention, Status};
 
 use super::{Overview, reaches_register, register_refusal};
 
@@ -247,9 +247,13 @@ impl Problems<'_> {
             self.add(Level::Warning, "memory_short", what, action);
         }
         for table in summary.lagging_tables.iter().filter(|of| of.lag_ms >= TABLE_LAG_MS_MIN) {
+            let LaggingTable { stream, cause, lag_ms, rate_max } = table;
+            let why = match &**cause {
+                "rows" => format!("its rows are {lag_ms} ms behind"),
+                _ => format!("it has waited {lag_ms} ms for its {cause}"),
+            };
             let what = format!(
-                "table s{} lags by {} ms on {node}, and is throttled to {} bytes a second",
-                table.stream, table.lag_ms, table.rate_max
+                "table s{stream} is throttled to {rate_max} bytes a second: on {node}, {why}"
             );
             let action = "Its writers wait, and its reads may. `millrace stream list` has its name. Write it \
                 more slowly, or give that node more CPU or a faster disk.";
