@@ -15,8 +15,8 @@ use crate::shortage::{Backlog, Shortage, Unsent};
 
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 const RESERVATIONS_MAX: usize = 16;
-/// Once a limit is reached, small charges draw on a reserve. So neither a large request nor stalled pulls hold
-/// up small calls, watermarks and single changes.
+/// Once a limit is reached, small charges draw on a reserve. So neither a large request nor stalled pulls
+/// hold up small calls, watermarks and single changes.
 const RESERVE_BYTES: usize = 16 << 20;
 
 #[derive(Clone)]

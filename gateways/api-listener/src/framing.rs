@@ -13,9 +13,9 @@ use millrace_client::{Code, Error, Result};
 use tokio::time::{Instant, sleep_until};
 
 pub(super) const GRPC_ENCODING: &str = "grpc-encoding";
-/// A smaller response fits one packet anyway.
-/// What a frame adds to its message at most.
+/// What a frame adds to an uncompressed message.
 pub(super) const OVERHEAD_BYTES_MAX: usize = 5;
+/// A smaller response fits one packet anyway.
 const GZIP_BYTES_MIN: usize = 1024;
 
 #[derive(Clone, Copy)]
