@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 
-/// The tree asks it about each entry that it merges.
+/// The tree asks it about each value that a merge keeps.
 #[derive(Clone, Default)]
 pub(crate) struct Cancellation(Arc<AtomicBool>);
 

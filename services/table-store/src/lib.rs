@@ -209,7 +209,7 @@ impl DiskEngine {
         &self.open.as_ref().expect("an engine is dropped after an error").1
     }
 
-    /// Reads the files of the jobs that have finished from now on. Returns the outdated lists.
+    /// Switches reads to the files of the jobs that have finished. Returns the outdated lists.
     fn take_results(&mut self) -> Result<Vec<Files>, Error> {
         let results = [self.flushing.take_result()?, self.compacting.take_result()?];
         let mut results = Vec::from_iter(results.into_iter().flatten());

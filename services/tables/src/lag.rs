@@ -92,7 +92,7 @@ impl LagMeter {
         let halvings = excess_run_count.div_ceil(RUNS_PER_HALVING).min(32);
         let rate_max =
             (self.capacity / slowdown.max((1_u64 << halvings) as f64)).max(RATE_MIN) as u64;
-        let (cause, behind) = match self.excess_since.filter(|_| behind < LAG_TARGET / 2) {
+        let (cause, behind) = match self.excess_since.filter(|since| now - *since >= behind) {
             Some(since) => (LagCause::Merges, now - since),
             None => (LagCause::Rows, behind),
         };
@@ -146,6 +146,19 @@ fn excess_runs_lower_the_rate_before_the_rows_lag() {
         samples,
         [None, Some((0, 32)), Some((1, 16)), Some((2, 4)), Some((3, 1)), Some((0, 76))]
     );
+}
+
+#[test]
+fn rows_that_fall_behind_do_not_hide_the_longer_wait_for_merges() {
+    let mut meter = LagMeter { has_backlog: true, ..LagMeter::default() };
+    let mut sample = |second, excess| {
+        let versions = (Version(1), Version(1_000_001));
+        let lag = meter.sample(StreamId(16), Duration::from_secs(second), versions, excess)?;
+        Some((lag.cause, lag.behind.as_secs()))
+    };
+    sample(1, 1);
+    assert_eq!(sample(61, 40), Some((LagCause::Merges, 60)));
+    assert_eq!(sample(62, 0), Some((LagCause::Rows, 1)));
 }
 
 #[test]
