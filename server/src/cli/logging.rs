@@ -50,6 +50,8 @@ impl LogArgs {
     pub(super) fn init(&self, is_serve: bool) {
         let filter = self.log.as_deref().unwrap_or(if is_serve { SERVE_FILTER } else { FILTER });
         let filter = with_current_targets(filter);
+        // It logs a cancelled merge as an error. A real failure is logged as `table_cache`.
+        let filter = format!("lsm_tree::compaction::worker=off,{filter}");
         if is_serve {
             stderr::start_queue();
         }
