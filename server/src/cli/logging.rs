@@ -50,8 +50,6 @@ impl LogArgs {
     pub(super) fn init(&self, is_serve: bool) {
         let filter = self.log.as_deref().unwrap_or(if is_serve { SERVE_FILTER } else { FILTER });
         let filter = with_current_targets(filter);
-        // It logs a cancelled merge as an error. A real failure is logged as `table_cache`.
-        let filter = format!("lsm_tree::compaction::worker=off,{filter}");
         if is_serve {
             stderr::start_queue();
         }
@@ -60,14 +58,14 @@ impl LogArgs {
         let logger = logger.log_internal_errors(false);
         match self.log_format {
             LogFormat::Text => {
-                logger.with_env_filter(EnvFilter::new(filter)).init();
+                logger.with_env_filter(parse_filter(&filter)).init();
                 log_stderr_with(|_, line| {
                     let _stderr_closed =
                         Stderr.write_all(format!("{}\n", escape::lines(line)).as_bytes());
                 });
             }
             LogFormat::Json => {
-                let filter = EnvFilter::new(format!("{filter},{MESSAGES}=info"));
+                let filter = parse_filter(&format!("{filter},{MESSAGES}=info"));
                 logger.json().flatten_event(true).with_env_filter(filter).init();
                 log_stderr_with(|severity, line| match severity {
                     Severity::Info => tracing::info!(target: MESSAGES, "{line}"),
@@ -76,6 +74,12 @@ impl LogArgs {
             }
         }
     }
+}
+
+fn parse_filter(filter: &str) -> EnvFilter {
+    // lsm-tree logs a cancelled merge as an error. The node logs a real failure as `table_cache`.
+    let merges = "lsm_tree::compaction::worker=off".parse().expect("the directive is valid");
+    EnvFilter::new(filter).add_directive(merges)
 }
 
 fn with_current_targets(filter: &str) -> String {
@@ -91,5 +95,10 @@ mod tests {
         let filter =
             with_current_targets("warn,millrace::host::report=debug,millrace::events=info");
         assert_eq!(filter, "warn,millrace_host::host::report=debug,millrace::events=info");
+    }
+
+    #[test]
+    fn an_empty_filter_keeps_errors() {
+        assert_eq!(parse_filter("").to_string(), "lsm_tree::compaction::worker=off,error");
     }
 }
