@@ -35,6 +35,11 @@ struct Counts {
     reservations: Mutex<VecDeque<Reservation>>,
 }
 
+enum Limit {
+    Node,
+    Connection,
+}
+
 /// Counts until it is dropped.
 pub(super) struct Charge {
     budget: Budget,
@@ -94,21 +99,23 @@ impl Budget {
         if self.is_small(charge_bytes) && self.0.drawn_bytes.load(Relaxed) < RESERVE_BYTES {
             return Ok(());
         }
-        self.check_within(self.0.node_bytes_max.saturating_add(own_bytes))?;
-        if self.0.used[1].load(Relaxed) >= CONNECTION_BYTES_MAX + own_bytes {
-            return Err(overloaded(CONNECTION_BYTES_MAX));
+        match self.reached_limit(own_bytes) {
+            None => Ok(()),
+            Some(Limit::Node) => Err(self.refuse(self.0.node_bytes_max)),
+            Some(Limit::Connection) => Err(overloaded(CONNECTION_BYTES_MAX)),
         }
-        Ok(())
     }
 
     pub(super) fn is_small(&self, charge_bytes: usize) -> bool {
         charge_bytes <= self.0.small_bytes_max
     }
 
-    fn is_full(&self) -> bool {
+    fn reached_limit(&self, own_bytes: usize) -> Option<Limit> {
         let [node, connection] = &self.0.used;
-        node.load(Relaxed) >= self.0.node_bytes_max
-            || connection.load(Relaxed) >= CONNECTION_BYTES_MAX
+        if node.load(Relaxed) >= self.0.node_bytes_max.saturating_add(own_bytes) {
+            return Some(Limit::Node);
+        }
+        (connection.load(Relaxed) >= CONNECTION_BYTES_MAX + own_bytes).then_some(Limit::Connection)
     }
 
     /// Checks the node's count against a limit.
@@ -116,8 +123,12 @@ impl Budget {
         if self.0.used[0].load(Relaxed) < node_bytes_max {
             return Ok(());
         }
+        Err(self.refuse(node_bytes_max))
+    }
+
+    fn refuse(&self, node_bytes_max: usize) -> Error {
         self.report_shortage();
-        Err(overloaded(node_bytes_max))
+        overloaded(node_bytes_max)
     }
 
     /// Closes the connections whose responses have stalled.
@@ -169,7 +180,7 @@ impl Charge {
 
     fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
-        if self.budget.is_small(self.bytes) && self.budget.is_full() {
+        if self.budget.is_small(self.bytes) && self.budget.reached_limit(0).is_some() {
             self.drawn_bytes += bytes;
             self.budget.0.drawn_bytes.fetch_add(bytes, Relaxed);
         }
