@@ -38,15 +38,13 @@ use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-#[cfg(doc)]
-use common::Code;
 use common::configuration::Reconfiguration;
 use common::joined::NodeCard;
 use common::membership::MemberChange;
 use common::message::{ClusterView, NodeAddress, StreamState};
 use common::transport::tls::ClientTls;
 use common::transport::{self, BindError};
-use common::{Cx, Knobs, NodeId, StreamId, Version};
+use common::{Code, Cx, Knobs, NodeId, StreamId, Version};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::handle::{
@@ -62,6 +60,8 @@ pub use retention::Tidied;
 
 /// The most calls of a client that wait for the driver. Further callers wait for a slot.
 const QUEUED_CALLS_MAX: usize = 4096;
+/// Nodes compact tables at any time. Each attempt reads the whole input, so a few outlast such a compaction.
+const COMPACTION_ATTEMPTS_MAX: u32 = 16;
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
@@ -264,9 +264,19 @@ impl Client {
     /// Returns `None` for an empty stream.
     ///
     /// # Errors
-    /// See [`snapshot::compact`].
+    /// As [`snapshot::compact`], but only if other compactions or trims keep interfering.
     pub async fn compact_stream(&self, stream: StreamId) -> Result<Option<Snapshot>, Error> {
-        snapshot::compact(&self.handle, stream, &Compaction::default()).await
+        let settings = Compaction::default();
+        let mut attempts_left = COMPACTION_ATTEMPTS_MAX;
+        loop {
+            attempts_left -= 1;
+            match snapshot::compact(&self.handle, stream, &settings).await {
+                Err(error)
+                    if matches!(error.code(), Code::Conflict | Code::Trimmed)
+                        && attempts_left > 0 => {}
+                result => return result,
+            }
+        }
     }
 
     /// Like [`Client::describe_streams`], but includes at least every commit through `version`.

@@ -384,7 +384,7 @@ fn a_long_pull_holds_its_rows_until_it_ends() {
             for key in ["a", "b", "c", "d", "e", "f"] {
                 put(&db, &table, key, value).await;
             }
-            compact_large(node);
+            node.cli(&["stream", "compact", "t"]);
         };
         write_all(&value).await;
         let mut pull =
@@ -412,10 +412,10 @@ fn a_new_reader_outlasts_the_first_trim_of_its_table() {
         }
         put(&db, &table, "a", "last").await;
         // The cursor delays the trim, as the snapshot's first minute does.
-        compact_large(node);
+        node.cli(&["stream", "compact", "t"]);
         let mut reader = db.read_tables(&["t"], Options::new().once()).await.unwrap();
         db.unsubscribe("c", &[table.stream()]).await.unwrap();
-        compact_large(node);
+        node.cli(&["stream", "compact", "t"]);
         assert_eq!(db.offsets(table.stream()).await.unwrap().start.0, 21);
         assert_eq!(next_commit(&mut reader).await.0, "reset t; t a=last");
     });
@@ -492,7 +492,7 @@ fn of_the_readers_in_a_large_version_of_a_snapshot_the_later_ones_are_refused() 
         let write = db
             .run(async |tx| (0..300).try_for_each(|key| tx.put(&table, key.to_string(), &*value)));
         write.await.unwrap();
-        compact_large(node);
+        node.cli(&["stream", "compact", "t"]);
         let mut limits = millrace_client::Limits::default();
         limits.version_bytes_max = 4 << 20;
         let db = Database::on_client(node.client().await, limits).await.unwrap();
@@ -594,17 +594,4 @@ pub(crate) async fn next_commit(reader: &mut TableReader) -> (String, TablePosit
             other => panic!("{other:?}"),
         });
     }
-}
-
-/// The node compacts a large table by itself, and the command fails meanwhile.
-fn compact_large(node: &Node) {
-    tests::wait_until(|| {
-        let ended = node.try_cli(&["stream", "compact", "t"]);
-        assert!(
-            ended.code == Some(0) || ended.stderr.contains("is compacting"),
-            "{}",
-            ended.stderr
-        );
-        ended.code == Some(0)
-    });
 }
