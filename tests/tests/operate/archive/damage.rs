@@ -52,9 +52,12 @@ fn the_catalog_in_a_lost_object_is_uploaded_again_although_its_other_records_are
     node.cli(&["append", "small", value]);
     let history = run(async { History::create(&node.client().await, 4 * BUDGET_COMMITS).await });
     node.stop();
-    let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=1s"]);
+    let node = scratch.start_with_archive("old", "archive", &[]);
     wait_until_evicted(&node, &history);
+    // A running node could still copy the record into another object.
+    node.stop();
     scratch.remove_objects_with(value);
+    let node = scratch.start_with_archive("old", "archive", &["--archive-purge-interval=1s"]);
     wait_for_problem(&node, "archive_damaged");
     wait_for_manifests(&node, 5);
     let report = scratch.restore("archive", "new", &["--accept-loss"]).with_code(0).one_json();
