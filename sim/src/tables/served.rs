@@ -14,6 +14,7 @@ use millrace_client::gateway::RowSource;
 use millrace_client::{Clock, Database};
 
 use super::{Application, Workload};
+use crate::lags::Reporting;
 use crate::tasks::Executor;
 
 const EXPIRY_TICKS: u32 = 40;
@@ -50,7 +51,11 @@ impl Application {
             workload.lags.set(node, lags);
         });
         let (server, run) = TableServer::new(db, Box::new(store), settings);
-        self.executor.spawn(Box::pin(run));
+        let reporting = Reporting(self.workload.lags.clone(), node);
+        self.executor.spawn(Box::pin(async move {
+            let _reporting = reporting;
+            run.await
+        }));
         let (clock, tick) = (self.executor.clock.clone(), self.workload.tick);
         Arc::new(move |read| {
             let (server, clock) = (server.clone(), clock.clone());
