@@ -23,7 +23,7 @@ use super::replay::ReplayCost;
 use crate::catalog::ChangeLog;
 use crate::{Database, Stream, lock};
 
-/// A view that is this many records behind, plus four for each row, loads the snapshot instead.
+/// A view catches up with at least so many records before it is given up.
 const CATCH_UP_RECORDS: usize = 50_000;
 /// Old values are dropped in about so many parts.
 const HISTORY_STEPS: u64 = 64;
@@ -203,8 +203,7 @@ impl Source {
             Ok(Fetched::Update(Update::Changes(pulled))) => {
                 let blocks = pulled.batches.iter().flat_map(|batch| &batch.blocks);
                 let count: usize = blocks.map(|block| block.record_count as usize).sum();
-                if records_behind > Some(CATCH_UP_RECORDS + 4 * view.key_count())
-                    && pulled.through < want
+                if records_behind > Some(self.catch_up_records_max(&view)) && pulled.through < want
                 {
                     lock(&self.replay).note_replayed(CATCH_UP_RECORDS);
                     return Ok(());
@@ -225,6 +224,12 @@ impl Source {
         state.forks = reader.forks();
         state.reader = Some(reader);
         Ok(())
+    }
+
+    /// Beyond that, it is faster to load the table again or, if it has grown too large, to ask a node.
+    fn catch_up_records_max(&self, view: &View) -> usize {
+        let is_large = view.bytes() > self.load_bytes_max.load(Ordering::Relaxed);
+        CATCH_UP_RECORDS + if is_large { 0 } else { 4 * view.key_count() }
     }
 
     fn reader(&self) -> TableReader {
