@@ -266,7 +266,8 @@ impl Client {
     /// # Errors
     /// As [`snapshot::compact`], but only if other compactions or trims keep interfering.
     pub async fn compact_stream(&self, stream: StreamId) -> Result<Option<Snapshot>, Error> {
-        let settings = Compaction::default();
+        // So that the snapshot of a later compaction will do, however busy the stream is.
+        let settings = Compaction { through: self.read_version().await?, ..Compaction::default() };
         let mut attempts_left = COMPACTION_ATTEMPTS_MAX;
         loop {
             attempts_left -= 1;
