@@ -302,23 +302,31 @@ fn a_client_stops_replaying_a_busy_table_and_loads_it_again_once_it_is_quiet() {
 }
 
 #[test]
-fn a_read_does_not_replay_a_bulk_load_that_makes_its_table_large() {
+fn a_read_replays_a_bulk_load_only_for_an_open_transaction() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start(directory.path(), &["--knob", "pull_bytes_max=65536"]);
     run(async {
         let mut config = Config::local(node.directory());
         config.limits.table_load_bytes_max = 1 << 20;
         let (db, reader) = (connect(&node).await, Database::connect(config).await.unwrap());
-        let (written, read) = (db.table("t").await.unwrap(), reader.table("t").await.unwrap());
-        let get = async |key| reader.run(async |tx| tx.get(&read, key).await).await.unwrap();
-        put(&db, &written, "first", "v").await;
-        assert_eq!(get("first").await.unwrap(), "v");
-        assert!(read.memory_bytes() > 0);
-        for batch in 0..40 {
-            let keys = || (0..2000).map(|row| format!("{batch}.{row}"));
-            db.run(async |tx| keys().try_for_each(|key| tx.put(&written, key, "v"))).await.unwrap();
+        for (name, is_needed) in [("t", false), ("needed", true)] {
+            let (written, read) =
+                (db.table(name).await.unwrap(), reader.table(name).await.unwrap());
+            put(&db, &written, "first", "v").await;
+            let mut attempts = reader.attempts(RunOptions::new());
+            let first = attempts.begin().await.unwrap().get(&read, "first").await;
+            assert_eq!(first.unwrap().unwrap(), "v");
+            assert!(read.memory_bytes() > 0);
+            let _open = is_needed.then_some(attempts);
+            for batch in 0..40 {
+                let keys = || (0..2000).map(|row| format!("{batch}.{row}"));
+                let write =
+                    db.run(async |tx| keys().try_for_each(|key| tx.put(&written, key, "v")));
+                write.await.unwrap();
+            }
+            let last = reader.run(async |tx| tx.get(&read, "39.1999").await).await;
+            assert_eq!(last.unwrap().unwrap(), "v");
+            assert_eq!(read.memory_bytes() > 0, is_needed);
         }
-        assert_eq!(get("39.1999").await.unwrap(), "v");
-        assert_eq!(read.memory_bytes(), 0);
     });
 }

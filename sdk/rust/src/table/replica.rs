@@ -226,10 +226,12 @@ impl Source {
         Ok(())
     }
 
-    /// Beyond that, it is faster to load the table again or, if it has grown too large, to ask a node.
+    /// After so many records it is faster to load the table again, or to read a large one from a node.
     fn catch_up_records_max(&self, view: &View) -> usize {
         let is_large = view.bytes() > self.load_bytes_max.load(Ordering::Relaxed);
-        CATCH_UP_RECORDS + if is_large { 0 } else { 4 * view.key_count() }
+        // A node may lack the version of an open transaction.
+        let is_needed = self.read_versions.lowest() <= view.through();
+        CATCH_UP_RECORDS + if is_large && !is_needed { 0 } else { 4 * view.key_count() }
     }
 
     fn reader(&self) -> TableReader {
