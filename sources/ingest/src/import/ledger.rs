@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use client::snapshot::{self, Compaction};
 use client::{Client, Error, Transaction, conflict_key, conflict_key_end};
 use common::catalog::import_name;
 use common::{Code, Offset, Refusal, StreamId, Version};
@@ -163,7 +164,8 @@ impl<'a> Ledger<'a> {
 
     /// A failure, such as a conflict with another importer's compaction, only leaves more to read.
     pub(super) async fn compact(&self) {
-        if let Err(error) = self.client.compact_stream(self.stream).await {
+        let settings = Compaction::default();
+        if let Err(error) = snapshot::compact(self.client.handle(), self.stream, &settings).await {
             tracing::debug!("the import positions were not compacted: {error}");
         }
     }
