@@ -264,9 +264,9 @@ impl Client {
     /// Returns `None` for an empty stream.
     ///
     /// # Errors
-    /// As [`snapshot::compact`], but only if other compactions or trims keep interfering.
+    /// As [`snapshot::compact`]. If another compaction or a trim interferes, it first tries again.
     pub async fn compact_stream(&self, stream: StreamId) -> Result<Option<Snapshot>, Error> {
-        // So that the snapshot of a later compaction will do, however busy the stream is.
+        // A fixed version lets a retry accept another compaction's snapshot.
         let settings = Compaction { through: self.read_version().await?, ..Compaction::default() };
         let mut attempts_left = COMPACTION_ATTEMPTS_MAX;
         loop {

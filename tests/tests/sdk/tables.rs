@@ -181,3 +181,16 @@ fn deletes_stay_in_snapshots_until_a_reader_has_passed_them() {
         }
     });
 }
+
+#[test]
+fn concurrent_compactions_all_succeed() {
+    with_node(async |node, db| {
+        let (table, client) = (db.table("t").await.unwrap(), node.client().await);
+        let id = table.stream().id();
+        for count in 1..4 {
+            put(&db, &table, &count.to_string(), "v").await;
+            let (one, other) = tokio::join!(client.compact_stream(id), client.compact_stream(id));
+            assert_eq!([one, other].map(|of| of.unwrap().unwrap().record_count), [count; 2]);
+        }
+    });
+}
