@@ -77,6 +77,9 @@ impl LogArgs {
 }
 
 fn parse_filter(filter: &str) -> EnvFilter {
+    if filter.contains("lsm_tree") {
+        return EnvFilter::new(filter);
+    }
     // lsm-tree logs a cancelled merge as an error. The node logs a real failure as `table_cache`.
     let merges = "lsm_tree::compaction::worker=off".parse().expect("the directive is valid");
     EnvFilter::new(filter).add_directive(merges)
@@ -98,7 +101,8 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_filter_keeps_errors() {
+    fn only_the_errors_of_merges_are_hidden_unless_the_filter_names_them() {
         assert_eq!(parse_filter("").to_string(), "lsm_tree::compaction::worker=off,error");
+        assert_eq!(parse_filter("lsm_tree=debug").to_string(), "lsm_tree=debug");
     }
 }
